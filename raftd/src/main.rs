@@ -84,7 +84,7 @@ fn main() {
     if !conf.skips_drive_flush {
         drive::start(&conf.data);
     }
-    proc::drop_privileges(&conf.data, false).unwrap_or_else(|e| fatalx!("{e}"));
+    confine(&conf.data);
     proc::child_confined(&mut channel);
     let startup = parent::startup(&mut channel);
     proc::setproctitle("raft engine");
@@ -102,6 +102,12 @@ fn main() {
         debug,
     };
     daemon::run(channel, startup, store, &opts)
+}
+
+/// Changes root to `data`, and becomes _dfsd.
+fn confine(data: &Path) {
+    proc::drop_privileges(data, false).unwrap_or_else(|e| fatalx!("{e}"));
+    raftd::util::note_chroot(data);
 }
 
 /// On OpenBSD, starts the child that makes the sync(2) calls that the sandbox forbids.
@@ -132,7 +138,7 @@ fn salvage(data: &Path, cluster: Option<&str>) -> ! {
     common::log::log_init("raftd", true, false);
     start_sync_process();
     drive::start(data);
-    proc::drop_privileges(data, false).unwrap_or_else(|e| fatalx!("{e}"));
+    confine(data);
     pledge();
     let opts = StoreOptions {
         map_size: raftd::meta::MAP_SIZE,
@@ -179,6 +185,7 @@ fn confine_as_owner(data: &Path) -> io::Result<()> {
     }
     sys::pledge::check_chroot()?;
     privilege::chroot(data)?;
+    raftd::util::note_chroot(data);
     let dir = raftd::env::file::fs::metadata("/")?;
     let (uid, gid) = (dir.uid(), dir.gid());
     let owner = privilege::User { uid, gid };
@@ -232,7 +239,7 @@ fn check_data_dir() {
     let socket = io::stdin().as_fd().try_clone_to_owned();
     let socket = socket.unwrap_or_else(|e| fatal!(e, "stdin"));
     let conf = parent::read_conf(&mut ParentChannel::new(socket, PARENT_FRAME_MAX));
-    proc::drop_privileges(&conf.data, false).unwrap_or_else(|e| fatalx!("{e}"));
+    confine(&conf.data);
     pledge();
     daemon::check_store(Path::new("/"), &conf);
 }

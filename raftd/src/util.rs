@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Locks without poisoning, `io::Error` helpers and a reader for little-endian fields.
+//! Locks without poisoning, helpers for errors and paths, and a reader for little-endian fields.
 //!
 //! raftd aborts on a panic, so no thread ever sees a poisoned lock.
 
@@ -21,7 +21,8 @@
 
 use std::error::Error;
 use std::io;
-use std::sync::{self, PoisonError, TryLockError, TryLockResult, WaitTimeoutResult};
+use std::path::{Path, PathBuf};
+use std::sync::{self, OnceLock, PoisonError, TryLockError, TryLockResult, WaitTimeoutResult};
 use std::time::Duration;
 
 pub use std::sync::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
@@ -127,6 +128,26 @@ pub fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,
     }
+}
+
+/// The directory that is the root of this process.  Tests and the simulator have none.
+static CHROOT: OnceLock<PathBuf> = OnceLock::new();
+
+pub fn note_chroot(dir: &Path) {
+    CHROOT.get_or_init(|| dir.to_owned());
+}
+
+/// For messages that name the data directory: `path` relative to it.  Unchanged without a chroot.
+pub fn below_chroot(path: &Path) -> &Path {
+    let relative = CHROOT.get().and(path.strip_prefix("/").ok());
+    relative.unwrap_or(path)
+}
+
+/// For other messages: the path that a file of the data directory has outside the chroot.
+pub fn outer_path(path: &Path) -> String {
+    let mut outer = CHROOT.get().cloned().unwrap_or_default();
+    outer.extend(below_chroot(path));
+    outer.display().to_string()
 }
 
 /// Reads little-endian fields from the front of a slice.  None means that it is too short.

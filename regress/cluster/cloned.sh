@@ -46,7 +46,7 @@ writer_goes_on busy 50
 ctl kill 3 || fail "kill"
 writers_stop
 ctl start 4 && fail "the copy takes the place of its node"
-says "n4/db: /: clone of a running node" || fail "$(tail "$CLUSTER/n4/log")"
+says "n4/db: clone of a running node" || fail "$(tail "$CLUSTER/n4/log")"
 ctl start 3 && ctl wait 3 || fail "not current"
 NODE_LIST="1 2 3"
 writer_kept busy "$(mnt 1)" || fail "see above"

@@ -18,7 +18,7 @@ pub mod drive;
 pub mod inodes;
 
 use super::clock::{sleep_blocking, Instant};
-use crate::util::{ignore_missing, invalid, Mutex};
+use crate::util::{ignore_missing, invalid, outer_path, Mutex};
 use common::fs::BLOCK;
 use common::log_warn;
 use common::sys::file::{LOST, O_DIRECT};
@@ -115,7 +115,7 @@ pub fn open_retrying(options: &OpenOptions, path: &Path) -> io::Result<File> {
             opened => return opened,
         };
         if since.is_none() {
-            log_warn!(e, "{}", path.display());
+            log_warn!(e, "{}", outer_path(path));
         }
         if since.get_or_insert_with(Instant::now).elapsed() > OPEN_TIMEOUT {
             return Err(e);

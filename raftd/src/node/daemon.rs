@@ -60,7 +60,6 @@ pub fn open_store(
     let data = conf.data.display();
     let store = match store {
         Ok(store) => store,
-        // Paths in the error are relative to the data directory.
         Err(e) if e.is_damage() => fatalx!("{data}: {e}: see \"Salvage\" in dfsd(8)"),
         Err(e) if e.is_full_disk() => exit::disk_full(data),
         Err(e) => fatalx!("{data}: {e}"),

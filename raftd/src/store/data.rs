@@ -41,7 +41,7 @@ use crate::env::file::{
 };
 use crate::env::tuning::orders_allocation;
 use crate::fs::DataOp;
-use crate::util::{ignore_missing, Mutex};
+use crate::util::{ignore_missing, outer_path, Mutex};
 use common::fs::{InodeNo, BLOCK};
 use common::sys::file::{preallocate, punch};
 use common::sys::fskind::FsKind;
@@ -457,7 +457,7 @@ impl Data {
                     self.files.lock().dirty.dirs.insert(dir_of(*ino));
                 }
                 Err(e) => {
-                    log_warn!(e, "{}", self.path(*ino).display());
+                    log_warn!(e, "{}", outer_path(&self.path(*ino)));
                     left.push(*ino);
                 }
             }

@@ -19,6 +19,7 @@ use super::limits::TooSmall;
 use super::wal::WalError;
 use crate::env::file;
 use crate::meta::MetaError;
+use crate::util::below_chroot;
 use common::fs::NodeId;
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
@@ -48,7 +49,11 @@ pub const CLONED: &str = "clone of a running node: see \"Emptying a node\" in df
 
 impl fmt::Display for StoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut about = |path: &Path, what: &str| write!(f, "{}: {what}", path.display());
+        // The caller names the data directory, which is the root of the chroot.
+        let mut about = |path: &Path, what: &str| match below_chroot(path) {
+            name if name.as_os_str().is_empty() => f.write_str(what),
+            name => write!(f, "{}: {what}", name.display()),
+        };
         match self {
             StoreError::Io(path, e) => about(path, &e.to_string()),
             StoreError::InUse(dir) => about(dir, "in use by another raftd"),

@@ -104,7 +104,7 @@ use crate::env::file::{self, Disk, Flock};
 use crate::fs::OpError;
 use crate::meta::digest::DigestHistory;
 use crate::meta::{self, Meta, MetaError};
-use crate::util::Mutex;
+use crate::util::{outer_path, Mutex};
 use account::Account;
 use checkpoint::Trigger;
 use common::conf::Conf;
@@ -148,7 +148,7 @@ impl StoreOptions {
         if dir.join(identity::IDENTITY).exists() {
             // An existing node has worked so far, so only warn.
             if let Err(e) = fits {
-                log_warnx!("{}: {e}", dir.display());
+                log_warnx!("{}: {e}", outer_path(dir));
             }
         } else {
             fits?;

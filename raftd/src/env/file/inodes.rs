@@ -47,7 +47,7 @@ pub use self::registrar::{Registration, Ticket, RECORD_FILES};
 
 use self::registrar::Registrar;
 use super::{drive, open_retrying, sync_dir, OpenOptionsExt};
-use crate::util::ignore_missing;
+use crate::util::{ignore_missing, outer_path};
 use common::{log_warn, log_warnx};
 use std::fs::{self, File};
 use std::io;
@@ -123,7 +123,7 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
 fn register_without_spare(path: &Path) -> io::Result<()> {
     let ticket = request(path)?;
     if !ticket.wait_timeout(LONG_WAIT) {
-        log_warnx!("{}: waiting for sync: no spare file", path.display());
+        log_warnx!("{}: waiting for sync: no spare file", outer_path(path));
         ticket.wait();
     }
     Ok(())
@@ -161,7 +161,7 @@ pub fn protect(dir: &Path, files: &[(&Path, &File)]) -> io::Result<()> {
     let items = Vec::from_iter(files.iter().map(|(path, file)| (*path, Some(*file))));
     match Registrar::of(dir).map(|registrar| registrar.journal(&items)) {
         Some(Ok(())) => return Ok(()),
-        Some(Err(e)) => log_warn!(e, "{}: waiting for sync", dir.display()),
+        Some(Err(e)) => log_warn!(e, "{}: waiting for sync", outer_path(dir)),
         None => {}
     }
     register(dir)?;
@@ -208,7 +208,7 @@ pub fn unprotect(dir: &Path, paths: &[PathBuf], ticket: &Ticket) {
 
 fn wait_on_error(dir: &Path, journaled: io::Result<()>, ticket: &Ticket) {
     if let Some(e) = journaled.err().filter(|_| !ticket.is_complete()) {
-        log_warn!(e, "{}: waiting for sync", dir.display());
+        log_warn!(e, "{}: waiting for sync", outer_path(dir));
         ticket.wait();
     }
 }

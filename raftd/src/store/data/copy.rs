@@ -18,7 +18,7 @@ use super::Data;
 use crate::env::file::fs::{self, File};
 use crate::env::file::{inodes, open_retrying, sync_dir, Durable, FileExt};
 use crate::store::data_path::{checksum_file, dir_of, NEW_COPY};
-use crate::util::{ignore_missing, Mutex};
+use crate::util::{ignore_missing, outer_path, Mutex};
 use common::fatal;
 use common::fs::{InodeNo, BLOCK};
 use std::io;
@@ -68,13 +68,13 @@ impl Data {
     /// Makes the name of a backing file durable, or exits: a second sync could not be trusted.
     pub(in crate::store) fn sync_name(&self, ino: InodeNo) {
         let dir = self.subdir(dir_of(ino));
-        sync_dir(&dir).unwrap_or_else(|e| fatal!(e, "{}: fsync", dir.display()));
+        sync_dir(&dir).unwrap_or_else(|e| fatal!(e, "{}: fsync", outer_path(&dir)));
     }
 
     /// Makes the data of a backing file durable, or exits like `sync_name`.
     pub fn sync_file(&self, ino: InodeNo) -> io::Result<()> {
         let synced = self.writable(ino)?.persist_data();
-        synced.unwrap_or_else(|e| fatal!(e, "{}: fsync", self.path(ino).display()));
+        synced.unwrap_or_else(|e| fatal!(e, "{}: fsync", outer_path(&self.path(ino))));
         Ok(())
     }
 

@@ -19,7 +19,7 @@ use crate::env::file::inodes::{self, Ticket};
 use crate::env::file::{drive, open_dir};
 use crate::store::data_path::{checksum_file, dir_of};
 use crate::store::with_context;
-use crate::util::ignore_missing;
+use crate::util::{ignore_missing, outer_path};
 use common::fs::InodeNo;
 use common::log_warnx;
 use common::sys::file::syncfs;
@@ -135,7 +135,7 @@ impl Data {
             // This also flushes unrelated files, but those must reach the disk anyway, whereas one
             // flush for each file would delay the log.
             if let Some(result) = syncfs(&self.root) {
-                result.map_err(|e| with_context(self.dir.display(), &e))?;
+                result.map_err(|e| with_context(outer_path(&self.dir), &e))?;
                 self.counted.fetch_max(written, Ordering::Relaxed);
                 if self.kind.syncfs_reports_errors() {
                     return Ok(());
@@ -151,12 +151,12 @@ impl Data {
                 None => self.open_write(*ino, false).and_then(|f| f.sync_data()),
             };
             // A file that has disappeared is repaired when it is next used.
-            ignore_missing(synced).map_err(|e| with_context(self.path(*ino).display(), &e))?;
+            ignore_missing(synced).map_err(|e| with_context(outer_path(&self.path(*ino)), &e))?;
         }
         for &dir in &dirty.dirs {
             let dir = self.subdir(dir);
             let synced = open_dir(&dir).and_then(|dir| dir.sync_all());
-            ignore_missing(synced).map_err(|e| with_context(dir.display(), &e))?;
+            ignore_missing(synced).map_err(|e| with_context(outer_path(&dir), &e))?;
         }
         drive::flush()
     }

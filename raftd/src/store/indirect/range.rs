@@ -37,7 +37,7 @@ use crate::env::file::fs::{self, File, OpenOptions};
 use crate::env::file::{inodes, open_retrying, read_full, read_retrying, sync_dir, Durable};
 use crate::env::random::random_u64;
 use crate::store::types::ENTRY_MAX;
-use crate::util::{invalid, ByteReader};
+use crate::util::{invalid, outer_path, ByteReader};
 use common::fs::InodeNo;
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, Write};
@@ -209,7 +209,10 @@ fn read(path: &Path, buf: &mut [u8], offset: u64) -> io::Result<()> {
         file => read_full(&file?, buf, offset, 1)?,
     };
     if got < buf.len() {
-        let text = format!("{}: payload at offset {offset} is missing", path.display());
+        let text = format!(
+            "{}: payload at offset {offset} is missing",
+            outer_path(&path)
+        );
         return Err(invalid(text));
     }
     Ok(())
@@ -284,7 +287,7 @@ impl SavedCopy {
             return Ok(Weak::new());
         }
         let (file, mut table) = (File::open(path)?, [0; 8 + 16 * COPY_MAX]);
-        read_retrying(path.display(), || read_full(&file, &mut table, 0, 1))?;
+        read_retrying(outer_path(path), || read_full(&file, &mut table, 0, 1))?;
         let (mut take, path) = (ByteReader(&table), path.to_owned());
         let copy = Arc::new(SavedCopy { path, of: None });
         let count = take.u64().unwrap_or(0);

@@ -31,7 +31,7 @@
 
 use super::DIR;
 use crate::env::file::{read_retrying, sync_dir, Durable, FileExt, MetadataExt};
-use crate::util::{ignore_missing, invalid};
+use crate::util::{ignore_missing, invalid, outer_path};
 use common::{log_warn, log_warnx};
 use crc32c::{crc32c, crc32c_append};
 use std::collections::BTreeSet;
@@ -245,7 +245,7 @@ impl Unreadable {
     /// Removes the journal, once nothing depends on knowing that files may be missing.
     pub fn remove(&self, root: &Path) {
         if let Err(e) = remove(root, &[self.id]) {
-            log_warn!(e, "{}", path(root, self.id).display());
+            log_warn!(e, "{}", outer_path(&path(root, self.id)));
         }
     }
 }
