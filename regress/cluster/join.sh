@@ -50,7 +50,7 @@ done
 writer busy "$(mnt 1)"
 ctl start 2 3 4 5 || fail "start"
 two=$(token 1)
-refused 1 "has a cluster prod of its own" join "$two"
+refused 1 "was made on this node" join "$two"
 refused 2 "not a token" join "${two%?}"
 refused 2 "not a token" join "$(echo "$two" | tr 01 10)"
 dfsctl 2 join "$two" || fail "join"
@@ -150,7 +150,7 @@ is_left() {
 }
 must_within "$LIMIT" is_left
 echo prod | dfsctl 1 recover >"$CLUSTER/says" 2>&1 && fail "recover without the last entry"
-grep -q "node 4 .* a newer log" "$CLUSTER/says" ||
+grep -q "node 4 has a newer log" "$CLUSTER/says" ||
     fail "recover: $(cat "$CLUSTER/says")"
 echo prod | dfsctl 4 recover || fail "recover"
 ctl wait 4 || fail "not current alone"

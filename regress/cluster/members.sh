@@ -22,7 +22,7 @@ cluster_up 5 -f 0
 ctl start 1 2 3 4 5 || fail "start"
 dfsctl 1 init prod && ctl wait 1 || fail "init"
 echo kept >"$(mnt 1)/file" || fail "write"
-refused 1 "no other node votes" leave
+refused 1 "no other voter stores file data" leave
 refused 1 "the node is up: only a node that is down" remove 1
 refused 1 "no such node" remove 9
 

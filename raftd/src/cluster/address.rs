@@ -22,8 +22,21 @@ use crate::fs::op::Identity;
 use crate::peer::handshake;
 use crate::raft::Consensus;
 use common::conf::Conf;
+use common::fs::NodeId;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+pub(super) const LISTEN_ON_IPV6: &str = "set \"listen on ::\" in dfsd.conf, and run dfsctl restart";
+
+/// The advice to record `addr` for `node`.  A wildcard gives only the port, which the command needs
+/// too: it would otherwise record the default.
+pub(super) fn advise(node: NodeId, addr: SocketAddr) -> String {
+    let (ip, port) = (addr.ip(), addr.port());
+    match ip.is_unspecified() {
+        true => format!("run dfsctl address {node} ADDRESS {port} with the present address"),
+        false => format!("run dfsctl address {node} {ip} {port}"),
+    }
+}
 
 /// Fails if no node can have `addr`.
 fn check_unicast(addr: SocketAddr) -> Result<(), String> {
@@ -56,19 +69,17 @@ pub(super) async fn check_first(
     }
     if ip.is_loopback() && !listen.is_unspecified() {
         return Err(format!(
-            "{ip}: dfsd listens on {listen} only: use that address, or change \"listen on\""
+            "{ip}: dfsd listens on {listen} only: use that address, or change \"listen on\" \
+             and run dfsctl restart"
         ));
     }
     if ip.is_ipv6() && listen == Ipv4Addr::UNSPECIFIED {
-        return Err(format!(
-            "{ip}: dfsd listens on IPv4 only: add \"listen on ::\" to dfsd.conf"
-        ));
+        return Err(format!("{ip}: dfsd listens on IPv4 only: {LISTEN_ON_IPV6}"));
     }
     if !handshake::reaches_self(&consensus.peers.me, addr).await {
         warnings.push(format!(
-            "{addr}: this node cannot reach itself there: unless NAT forwards that address to \
-             {}, correct it with dfsctl address 1",
-            conf.listen
+            "{addr}: this node cannot reach itself there: unless NAT forwards that address, {}",
+            advise(NodeId(1), conf.listen)
         ));
     }
     Ok(())
@@ -113,7 +124,11 @@ pub(super) async fn check_member(
         // A machine that was reinstalled may join before its former self is removed.
         warnings.push(format!(
             "{addr}: is also the address of node {node}, which is down: \
-             use dfsctl address {node} if it has moved, or dfsctl remove {node} if it is lost"
+             if it is lost, run dfsctl remove {node}; if it has moved, {}",
+            advise(
+                node,
+                SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), addr.port())
+            )
         ));
     }
     Ok(())

@@ -21,6 +21,7 @@ use super::membership::{
     can_spare, commit, find_member, has_left, has_voter_slot, is_member, is_reachable_from,
     is_voter, member_table, rejoins_as, wait_until, TIMEOUT,
 };
+use super::recover::EXPELLED;
 use crate::fs::op::Op;
 use crate::raft::Consensus;
 use crate::session::delegation::Delegations;
@@ -31,14 +32,19 @@ use std::net::SocketAddr;
 /// The ID may be a slip, so this does not say how to remove a running node.
 const ONLY_DOWN: &str = "only a node that is down can be removed: check the ID with dfsctl status";
 
+pub(super) const IN_RESYNC: &str = "resync in progress: try again when it is complete";
+
 /// Read barrier, so that the checks of a command see the current member table.
 pub(super) async fn sync(consensus: &Consensus) -> Result<(), String> {
     let current = consensus.sync(TIMEOUT).await;
-    current.map_err(|e| {
-        format!(
+    current.map_err(|e| match &consensus.store {
+        store if store.is_expelled() => EXPELLED.into(),
+        store if store.is_resyncing() => IN_RESYNC.into(),
+        _ => format!(
             "{e}: start the missing nodes or repair the network; \
-             if they have moved, see \"Changing an address\" in dfsd(8)"
-        )
+             if they have moved, see \"Changing an address\" in dfsd(8); \
+             if they are lost, see \"Loss of quorum\" in dfsd(8)"
+        ),
     })
 }
 
@@ -49,6 +55,9 @@ pub async fn leave(consensus: &Consensus, delegations: &Delegations) -> Result<(
         return Ok(());
     }
     if consensus.store.is_resyncing() {
+        if is_needed_for_quorum(consensus) {
+            return Err(format!("the quorum needs this node: {IN_RESYNC}"));
+        }
         return Err(format!(
             "resync in progress: wait; if it cannot finish, stop dfsd and run dfsctl remove {node} \
              on another node"
@@ -64,21 +73,41 @@ pub async fn leave(consensus: &Consensus, delegations: &Delegations) -> Result<(
     wait_until(|| has_left(consensus)).await
 }
 
+/// Whether this node votes, and the other voters that are up are no majority.
+fn is_needed_for_quorum(consensus: &Consensus) -> bool {
+    let (me, m) = (consensus.id(), consensus.metrics());
+    let voters = || m.membership_config.voter_ids();
+    let others_up = voters().filter(|id| *id != me && consensus.is_up(*id));
+    is_voter(&m, me) && 2 * others_up.count() <= voters().count()
+}
+
 /// Fails unless the cluster can continue when node `without` no longer votes.
 fn check_remaining(consensus: &Consensus, without: NodeId) -> Result<(), String> {
     let members = consensus.metrics().membership_config;
-    if members.voter_ids().all(|id| id == without) {
-        return Err("no other node votes: promote or add one first".into());
+    let is_witness = |id| find_member(consensus, id).is_ok_and(|member| member.role == Witness);
+    if members
+        .voter_ids()
+        .all(|id| id == without || is_witness(id))
+    {
+        return Err("no other voter stores file data: promote or add one first".into());
     }
-    match can_spare(consensus, without) {
-        true => Ok(()),
-        false => Err("the other voters would have no majority, or no file data: start them".into()),
+    if !can_spare(consensus, without) {
+        let cause = "the other voters would have no majority, or no file data: \
+                     start them and wait for any resync; remove those that are lost";
+        return Err(cause.into());
     }
+    Ok(())
 }
 
 /// Serves dfsctl remove for a `node` that no member can reach, and waits until it is removed.
 pub async fn remove(consensus: &Consensus, node: NodeId) -> Result<(), String> {
     sync(consensus).await?;
+    check_down(consensus, node).await?;
+    remove_down(consensus, node).await
+}
+
+/// Fails unless `node` is a member that no other member can reach.  Call `sync` first.
+pub(super) async fn check_down(consensus: &Consensus, node: NodeId) -> Result<(), String> {
     if node == consensus.id() || consensus.peers.is_alive(node).await {
         return Err(
             match consensus.peers.view(node).and_then(|view| view.resync) {
@@ -96,6 +125,11 @@ pub async fn remove(consensus: &Consensus, node: NodeId) -> Result<(), String> {
             return Err(format!("still reachable from node {other}: {ONLY_DOWN}"));
         }
     }
+    Ok(())
+}
+
+/// Removes a `node` that has passed `check_down`, and waits until that is in effect.
+pub(super) async fn remove_down(consensus: &Consensus, node: NodeId) -> Result<(), String> {
     check_remaining(consensus, node)?;
     let member = find_member(consensus, node)?;
     let role = Leaving;

@@ -54,7 +54,8 @@ pub(super) fn check_witness_log(store: &Store, conf: &Conf) -> Result<(), String
         let (needed, free) = (needed / MB, free / MB);
         return Err(format!(
             "a witness needs {needed} MB free for the log, and has {free} MB: \
-             enlarge the disk, or set the same lower \"log limit\" on all nodes"
+             enlarge the disk, or set the same lower \"log limit\" on all nodes \
+             and run dfsctl reload"
         ));
     }
     Ok(())

@@ -26,7 +26,7 @@
 //! The new node then restarts and copies the file system (repair/resync.rs).  If the reply is lost
 //! it may ask again: its key identifies it.
 
-use super::membership::{has_voter_slot, member_table, TIMEOUT};
+use super::membership::{current_members, has_voter_slot, member_table, TIMEOUT};
 use super::token::{fingerprint, is_revoked, sha256, Token};
 use super::{address, fit, introduce};
 use crate::env::clock::{now, timeout};
@@ -46,7 +46,7 @@ use common::conf::{is_cluster_name, Conf};
 use common::ctl::MemberRole;
 use common::fs::{FsError, NodeId};
 use common::log::reason;
-use common::log_info;
+use common::{log_info, log_warnx};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -70,6 +70,25 @@ fn check_unused(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
     ))
 }
 
+/// Fails if this node is the only member of a cluster, and so has the only copy of its files.
+fn check_not_alone(consensus: &Consensus, conf: &Conf, token: &Token) -> Result<(), String> {
+    let (me, peers) = (&consensus.peers.me, &consensus.peers);
+    let has_peers = !peers.members().is_empty() || current_members(consensus).len() > 1;
+    if me.node == NO_NODE_ID || has_peers || !conf.peers.is_empty() {
+        return Ok(());
+    }
+    if token.fingerprint == fingerprint(&me.key()) {
+        return Err("token: was made on this node: run dfsctl join on the new node".into());
+    }
+    Err(format!(
+        "this node has a cluster {} of its own, and only the first node needs dfsctl init: \
+         copy out the files that you need, which no other node has; \
+         then stop dfsd, move {} away, start dfsd and join again",
+        me.cluster,
+        conf.data.display()
+    ))
+}
+
 /// Makes this node the only member, node 1, of a new cluster; raftd must then restart.  Peers will
 /// reach it at `addr`, or else at the address on which it listens.
 pub async fn init(
@@ -87,7 +106,7 @@ pub async fn init(
 
     if !conf.cluster.is_empty() && conf.cluster != cluster {
         return Err(format!(
-            "dfsd.conf: names cluster {}: use that name, or remove it",
+            "dfsd.conf: names cluster {}: use that name, or remove it and run dfsctl restart",
             conf.cluster
         ));
     }
@@ -124,7 +143,16 @@ impl Refusal {
     fn of_token(consensus: &Consensus, token: &TokenHash, e: FsError) -> Refusal {
         match e {
             FsError::Exists if is_revoked(consensus, token) => Refusal::Revoked,
-            e => Refusal::Denied(e.into()),
+            e => {
+                let denied = Denied::from(e);
+                // Its text sends the user to this log.
+                match (denied, e) {
+                    (Denied::Failed, FsError::TooBig) => log_warnx!("join: no node ID is left"),
+                    (Denied::Failed, _) => log_warnx!("join: {e}"),
+                    _ => {}
+                }
+                Refusal::Denied(denied)
+            }
         }
     }
 
@@ -259,18 +287,12 @@ pub async fn join(
     warnings: &mut Vec<String>,
 ) -> Result<(), String> {
     let store = &consensus.store;
-    let is_alone = conf.peers.is_empty() && consensus.peers.members().is_empty();
-    if is_alone && consensus.id() != NO_NODE_ID {
-        return Err(format!(
-            "this node has a cluster {} of its own, and only the first node needs dfsctl init: \
-             to discard its files and join, stop dfsd, move {} away, and start dfsd",
-            consensus.peers.me.cluster,
-            // The store's own path is that within the chroot.
-            conf.data.display()
-        ));
+    let token = Token::parse(token);
+    if let Some(token) = &token {
+        check_not_alone(consensus, conf, token)?;
     }
     check_unused(consensus, conf)?;
-    let token = Token::parse(token).ok_or("not a token, or an incomplete one")?;
+    let token = token.ok_or("not a token, or an incomplete one")?;
 
     if !conf.cluster.is_empty() && conf.cluster != token.cluster {
         let (cluster, conf) = (token.cluster, &conf.cluster);
@@ -279,11 +301,12 @@ pub async fn join(
         ));
     }
     if conf.listen.ip().is_unspecified() && conf.listen.is_ipv4() && token.addr.is_ipv6() {
-        return Err("cluster uses IPv6: add \"listen on ::\" to dfsd.conf".into());
+        return Err(format!("cluster uses IPv6: {}", address::LISTEN_ON_IPV6));
     }
     if role == MemberRole::Witness {
         if !conf.mounts.is_empty() {
-            let cause = "a witness has no file data to mount: remove the mounts from dfsd.conf";
+            let cause = "a witness has no file data to mount: \
+                         remove the mounts from dfsd.conf, and run dfsctl reload";
             return Err(cause.into());
         }
         fit::check_witness_log(store, conf)?;
@@ -291,10 +314,13 @@ pub async fn join(
     let reply = request_join(consensus, conf, &token, role, force).await;
     let hint = |e: &io::Error| match e.kind() {
         _ if token.addr.ip().is_loopback() => {
-            ": if the issuer is another machine, correct its address with dfsctl address there"
+            ": if the issuer is another machine, correct its \"listen on\", \
+             run dfsctl restart and dfsctl address there, and make a new token"
         }
-        io::ErrorKind::TimedOut | io::ErrorKind::HostUnreachable => {
-            ": allow that TCP port between all nodes"
+        io::ErrorKind::TimedOut
+        | io::ErrorKind::HostUnreachable
+        | io::ErrorKind::ConnectionRefused => {
+            ": start the node that made the token, or allow that TCP port between all nodes"
         }
         _ => "",
     };

@@ -17,7 +17,7 @@
 //! An address is right if the node listens on it, or if any member reaches the node there.  It is
 //! wrong only if a peer reaches the node elsewhere instead.
 
-use super::admin;
+use super::{address, admin};
 use crate::env::clock::{sleep, tick, timeout};
 use crate::peer::handshake::{reaches_self, STAGGER};
 use crate::peer::wire::Location;
@@ -140,10 +140,7 @@ async fn check_port(peers: &Peers, id: NodeId) -> Option<CtlProblem> {
 
 async fn check_recorded(peers: &Peers, conf: &Conf) -> Option<CtlProblem> {
     let (node, recorded) = (peers.me.node, peers.recorded_addr()?);
-    let command = |addr: SocketAddr| match addr.ip().is_unspecified() {
-        true => format!("run dfsctl address {node} with the present address"),
-        false => format!("run dfsctl address {node} {} {}", addr.ip(), addr.port()),
-    };
+    let command = |addr| address::advise(node, addr);
     match locate(peers, conf.listen, recorded).await {
         Some(Location::Elsewhere { addr, .. }) => {
             let text = format!("address: recorded as {recorded}, but the node answers at {addr}");

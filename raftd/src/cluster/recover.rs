@@ -69,7 +69,8 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
     others.retain(|id| *id != me.node);
     if let Some(node) = others.iter().find(|id| peers.reports_removal(**id)) {
         return Err(format!(
-            "node {node}: reports that this node is no member any more: join again"
+            "node {node}: reports that this node is no member any more: \
+             stop dfsd, move its data directory away, and join as a new node"
         ));
     }
     if 2 * members.voter_ids().filter(is_up).count() > members.voter_ids().count() {
@@ -96,9 +97,16 @@ async fn check_log_is_newest(consensus: &Consensus, nodes: &[NodeId]) -> Result<
         node: peers.me.node,
         committed: false,
     };
+    // A peer ignores a candidate whose log ends before a committed entry (raft/vote_guard.rs).
+    // This index passes that test, and term 0 makes the peer refuse, naming its own last entry.
+    let probe = LogId {
+        term: 0,
+        node: peers.me.node,
+        index: u64::MAX,
+    };
     let candidate = Candidate {
         vote,
-        last: own,
+        last: Some(probe),
         transfer: false,
     };
     let order = |id: Option<LogId>| id.map(|id| (id.term, id.index));
@@ -115,7 +123,8 @@ async fn check_log_is_newest(consensus: &Consensus, nodes: &[NodeId]) -> Result<
             Ok(PeerMsg::VoteRep(_)) => {}
             _ => {
                 return Err(format!(
-                    "node {node} may have a newer log, and did not reply: try again"
+                    "node {node} may have a newer log, and did not reply: \
+                     try again once dfsctl status shows it as up, or if it is lost"
                 ))
             }
         }

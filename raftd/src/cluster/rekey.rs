@@ -41,7 +41,7 @@ const UNCOMMITTED: &str = "the new key is in use but not committed yet, so some 
 pub async fn rekey(consensus: &Consensus, warnings: &mut Vec<String>) -> Result<(), String> {
     let (peers, store) = (&consensus.peers, &consensus.store);
     if store.is_resyncing() || store.rejoin_id().is_some() {
-        return Err("resync in progress: try again when it is complete".into());
+        return Err(admin::IN_RESYNC.into());
     }
     admin::sync(consensus).await?;
     if !peers.me.may_propose() {

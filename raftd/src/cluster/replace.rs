@@ -99,7 +99,10 @@ pub async fn advance(
         _ if role == Some(MemberRole::Removed) => {}
         ReplaceStep::Member => log_info!("node {node}: replacement complete"),
         ReplaceStep::Alive => log_info!("node {node}: is up: replacement cancelled"),
-        _ => log_info!("node {node}: ready for replacement: start it with an empty data directory"),
+        _ => log_info!(
+            "node {node}: ready for replacement: \
+             if it has lost its disk, start it with an empty data directory"
+        ),
     }
     Ok(())
 }

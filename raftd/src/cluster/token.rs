@@ -100,10 +100,13 @@ pub async fn create(
 
     let me = &consensus.peers.me;
     let addr = own_addr(consensus, conf)
-        .ok_or("address of this node unknown: add \"listen on\" to dfsd.conf")?;
+        .ok_or("address of this node unknown: set \"listen on\" to it, and run dfsctl restart")?;
     if let Some(node) = lost.filter(|node| !me.store.known_peers().is_removed(*node)) {
-        let removed = admin::remove(consensus, node).await;
-        removed.map_err(|e| format!("{e}; to add a node, use dfsctl token without an ID"))?;
+        admin::sync(consensus).await?;
+        // Only here can the ID be a slip.  Without it, a lost node would keep its vote.
+        let is_down = admin::check_down(consensus, node).await;
+        is_down.map_err(|e| format!("{e}; to add a node, use dfsctl token without an ID"))?;
+        admin::remove_down(consensus, node).await?;
         warnings.push(format!(
             "node {node}: removed permanently: its successor must join with an empty data \
              directory, and gets a new node ID"

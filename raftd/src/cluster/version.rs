@@ -64,7 +64,7 @@ pub async fn raise_to_lowest(consensus: Consensus) {
                     if waited > WARN_AFTER && warned_of.replace(node) != Some(node) {
                         log_warnx!(
                             "cluster version: node {node} answers only other nodes: \
-                             upgrade or stop it"
+                             upgrade it, or let this node reach it"
                         );
                     }
                 }

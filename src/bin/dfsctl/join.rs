@@ -56,7 +56,7 @@ pub fn wait(socket: &Path) -> ExitCode {
                 return ExitCode::SUCCESS;
             }
             if let Some(summary) = records.summary.as_ref().filter(|_| member_since.is_none()) {
-                exit_if_stalled(summary, &mut stalled_since);
+                exit_if_stalled(summary, votes(&records), &mut stalled_since);
             }
             let own = records.summary.as_ref().map(|summary| summary.node);
             let sync = records.syncs.iter().find(|sync| Some(sync.node) == own);
@@ -70,16 +70,20 @@ pub fn wait(socket: &Path) -> ExitCode {
 }
 
 /// Exits if the node's disk keeps it from catching up.  `since` is when the stall began.
-fn exit_if_stalled(summary: &CtlSummary, since: &mut Option<Instant>) {
+fn exit_if_stalled(summary: &CtlSummary, votes: bool, since: &mut Option<Instant>) {
     let (node, alarm) = (summary.node, summary.alarm.as_deref().unwrap_or_default());
     let is_stalled = alarm.starts_with(LOG_DISK_FULL) || alarm.starts_with(APPLY_STOPPED);
     *since = is_stalled.then(|| since.unwrap_or_else(Instant::now));
     if alarm.starts_with(RESYNC_DISK_FULL) || since.is_some_and(|t| t.elapsed() > STALL_TIMEOUT) {
         show_progress("");
-        fatalx!(
-            "node {node}: {alarm}: make room and the join continues; \
-             to give it up, stop dfsd and run dfsctl remove {node} on another node"
-        );
+        // Stopping a voter can end the quorum that its removal needs.
+        let way_out = match votes {
+            true => String::new(),
+            false => {
+                format!("; to give it up, stop dfsd and run dfsctl remove {node} on another node")
+            }
+        };
+        fatalx!("node {node}: {alarm}: make room and the join continues{way_out}");
     }
 }
 
@@ -98,11 +102,20 @@ fn poll(socket: &Path) -> Option<Records> {
 /// Whether this node has caught up with the cluster and, unless it joined as a learner, is a voter.
 fn is_member(records: &Records) -> bool {
     let is_current = records.summary.as_ref().is_some_and(|s| s.current);
-    let is_own = |p: &&CtlPeer| p.state == PeerState::ThisNode;
     let has_role = |own: &CtlPeer| match own.member {
         None => false,
         Some(MemberRole::Learner) => true,
         Some(_) => matches!(own.role, Role::Leader | Role::Follower),
     };
-    is_current && records.peers.iter().find(is_own).is_some_and(has_role)
+    is_current && own_entry(records).is_some_and(has_role)
+}
+
+fn votes(records: &Records) -> bool {
+    let role = own_entry(records).map(|own| own.role);
+    matches!(role, Some(Role::Leader | Role::Follower | Role::Candidate))
+}
+
+fn own_entry(records: &Records) -> Option<&CtlPeer> {
+    let mut peers = records.peers.iter();
+    peers.find(|peer| peer.state == PeerState::ThisNode)
 }
