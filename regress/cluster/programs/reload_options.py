@@ -165,7 +165,7 @@ def without_quorum():
     reads_fail()
     keep("dirty yes")
     same(get(f"{A}/page"), b"page")
-    keep("timeout 1")
+    keep()
     reads_fail()
     # Only the new timeout ends these calls.
     keep("wait yes", "timeout 1")
