@@ -33,6 +33,9 @@ use common::log_warnx;
 use common::msg::RaftdToFused;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+pub const LOSS_REMEDY: &str =
+    "see syslog and repeat the changes, then run dfsctl reload on that node";
+
 #[derive(Default)]
 pub(super) struct Losses {
     /// The places of lost operations that are not logged yet.
@@ -166,9 +169,7 @@ impl Mounts {
 
     pub fn loss_alarm(&self) -> Option<String> {
         let count = self.proposer.journal().losses();
-        (count > 0).then(|| {
-            format!("{count} acknowledged changes: lost: see syslog, then use dfsctl reload")
-        })
+        (count > 0).then(|| format!("{count} acknowledged changes: lost: {LOSS_REMEDY}"))
     }
 
     /// Forgets the lost changes: clears the alarm, and the errors still due for the affected files.

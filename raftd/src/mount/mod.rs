@@ -123,6 +123,7 @@ use latency::LatencyQueries;
 pub use latency::MountStats;
 use live::LiveMounts;
 use loss::Losses;
+pub use loss::LOSS_REMEDY;
 use low_space::LowSpace;
 use orphan::Orphans;
 use pending::PendingMutations;

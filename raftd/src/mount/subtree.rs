@@ -197,7 +197,7 @@ impl Client {
             ),
             (Err(_), _) => (
                 format!("waiting for {subtree} to be created"),
-                "create it through another mount".to_string(),
+                "create it through another mount, or with dfsctl txn".to_string(),
             ),
         };
         Some((format!("mount {point}: {text}"), remedy))

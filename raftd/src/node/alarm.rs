@@ -18,6 +18,7 @@ use super::snapshot::{self, SNAPSHOT};
 use super::Node;
 use crate::cluster::health;
 use crate::fs::recount;
+use crate::mount::LOSS_REMEDY;
 use common::ctl::health::CtlProblem;
 use common::ctl::health::Severity::{self, Critical, Warning};
 use common::fs::NodeId;
@@ -59,7 +60,7 @@ impl Node {
         };
         let (corruption, disk_full) = (&see("Data corruption"), &see("Disk full"));
 
-        let remedy = "free space on the disk of the data directory, or repair it";
+        let remedy = "free space on the disk, but not in the data directory, or repair it";
         add(Critical, STALLED, store.alarm().as_deref(), remedy);
         let slowest = store.queues().slowest().filter(|_| store.alarm().is_none());
         let stuck = slowest
@@ -81,7 +82,11 @@ impl Node {
 
         // Only the first reason for declining leadership is known, so the rest are tested here.
         let unfit = |cause| self.health.alarm().filter(|found| *found == cause);
-        let remedy = &see("Restored or cloned nodes");
+        // A rollback lasts only while the peers cannot repair it, and then they may need this node.
+        let remedy = &format!(
+            "keep its data directory, start all nodes and check the network; {}",
+            see("Restored or cloned nodes")
+        );
         add(Warning, "rollback", unfit(health::ROLLED_BACK), remedy);
         add(Warning, "slow", unfit(health::SLOW_DISK), "check the disk");
         let remedy = &see("Diverged replicas");
@@ -99,8 +104,7 @@ impl Node {
         add(Critical, "corrupt", (n > 0).then_some(&damaged), corruption);
         add(Critical, "diverged", self.divergence().as_deref(), remedy);
         let loss = self.mounts.loss_alarm();
-        let remedy = "see syslog, then use dfsctl reload";
-        add(Critical, "loss", loss.as_deref(), remedy);
+        add(Critical, "loss", loss.as_deref(), LOSS_REMEDY);
         let difference = self.differences.alarm();
         add(Warning, "verify", difference.as_deref(), corruption);
         for (text, remedy) in self.mounts.subtree_alarms() {

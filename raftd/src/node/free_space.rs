@@ -101,7 +101,10 @@ pub fn inode_problem(disk: Disk) -> Option<CtlProblem> {
     let free = disk.inodes_free.saturating_sub(reserves::inode_floor(disk));
     let severity = severity(free, disk.inodes).filter(|_| disk.inodes > 0)?;
     let text = format!("disk: {free} of {} inodes free", disk.inodes);
-    let remedy = "delete files, or give the disk of the data directory more inodes";
+    let remedy = format!(
+        "free inodes on the disk, but not in the data directory, or add more; {}",
+        see("Disk full")
+    );
     Some(CtlProblem::new(severity, "disk", text, remedy))
 }
 
@@ -111,7 +114,10 @@ pub fn disk_problem(disk: CtlDisk) -> Option<CtlProblem> {
         false => severity(disk.bytes_free, disk.bytes)?,
     };
     let text = format!("disk: {}", free_bytes(disk.bytes_free, disk.bytes));
-    let remedy = "free space on the disk of the data directory, or enlarge it";
+    let remedy = format!(
+        "free space on the disk, but not in the data directory, or enlarge it; {}",
+        see("Disk full")
+    );
     Some(CtlProblem::new(severity, "disk", text, remedy))
 }
 

@@ -29,11 +29,13 @@ pub(super) fn of(point: &str, stats: &MountStats) -> Vec<CtlProblem> {
         ),
         Some(Hang::LookupProcess) => (
             "lookup process is stuck",
-            "kill that lookup process with SIGKILL; if it does not end, run reboot -q",
+            "kill that lookup process with SIGKILL; \
+             if it does not end, start all other nodes, then run reboot -q",
         ),
         Some(Hang::LockedVnode) => (
             "the kernel has locked a directory for good",
-            "stop the programs that write to local disks, then run sync and reboot -q",
+            "start all other nodes, stop the programs that write to local disks, \
+             then run sync and reboot -q",
         ),
         None => return stats.fenced.iter().map(|it| fenced(point, it)).collect(),
     };

@@ -60,7 +60,9 @@ impl<'a> HookLock<'a> {
                 }
             } else if hook.set_state(HookState::NoLockFile) != HookState::NoLockFile {
                 let (name, path) = (&hook.rule.name, path.display());
-                log_warnx!("hook {name}: lock {path}: no such file: create it");
+                log_warnx!(
+                    "hook {name}: lock {path}: no such file: create it as root, with mode 0600"
+                );
             }
             tick(POLL_INTERVAL).await;
         }

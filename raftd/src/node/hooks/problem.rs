@@ -23,7 +23,7 @@ use common::ctl::health::CtlProblem;
 use common::ctl::health::Severity::{Notice, Warning};
 use common::ctl::hook::{CtlHook, HookState};
 use common::lock::LockRange;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 const KIND: &str = "hook";
 
@@ -50,7 +50,7 @@ impl Node {
         let hooks: Vec<_> = self.hooks.table.read().values().cloned().collect();
         let mut problems = Vec::new();
         for hook in hooks {
-            problems.extend(state_problem(&hook.show()));
+            problems.extend(state_problem(&hook.show(), hook.rule.lock.as_deref()));
             problems.extend(lock_problem(self, &hook));
             let links = hook.bad_links.lock();
             problems.extend(links.iter().map(|link| link_problem(&hook.rule.name, link)));
@@ -59,26 +59,35 @@ impl Node {
     }
 }
 
-fn state_problem(hook: &CtlHook) -> Option<CtlProblem> {
-    let (cause, remedy) = match (hook.state, hook.result) {
-        _ if !hook.is_failing() => return None,
-        (HookState::NoLockFile, _) => ("its lock file is missing".into(), "create that file"),
-        (HookState::Looping, _) => (
-            "each run changes a watched path".into(),
+fn state_problem(hook: &CtlHook, lock: Option<&Path>) -> Option<CtlProblem> {
+    let problem = |cause: &str, remedy: &str| {
+        let text = format!("hook {}: {cause}", hook.name);
+        Some(CtlProblem::new(Warning, KIND, text, remedy))
+    };
+    match (hook.state, hook.result) {
+        _ if !hook.is_failing() => None,
+        // Any user who can open the file can block the hook.
+        (HookState::NoLockFile, _) => problem(
+            "its lock file is missing",
+            &format!(
+                "create {} in the replicated file system as root, with mode 0600",
+                lock?.display()
+            ),
+        ),
+        (HookState::Looping, _) => problem(
+            "each run changes a watched path",
             "make the command write elsewhere",
         ),
-        (HookState::Stuck, _) => (
-            "stuck: its command has not ended".into(),
+        (HookState::Stuck, _) => problem(
+            "stuck: its command has not ended",
             "kill the command, or continue the hook process; until then the hook keeps any lock",
         ),
-        (HookState::Down, _) | (_, None) => ("its process has exited".into(), "see syslog"),
-        (_, Some(result)) => (
-            format!("command failed: {result}"),
+        (HookState::Down, _) | (_, None) => problem("its process has exited", "see syslog"),
+        (_, Some(result)) => problem(
+            &format!("command failed: {result}"),
             "see its output in syslog, and correct it",
         ),
-    };
-    let text = format!("hook {}: {cause}", hook.name);
-    Some(CtlProblem::new(Warning, KIND, text, remedy))
+    }
 }
 
 fn link_problem(hook: &str, link: &BadLink) -> CtlProblem {
