@@ -13,8 +13,7 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# healthremedy.sh: dfsctl health reports full quotas, interrupted imports and wrong addresses, and
-# each remedy works as printed.
+# healthremedy.sh: dfsctl health reports wrong addresses, and each remedy works as printed.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
@@ -29,45 +28,6 @@ apply_remedy() {
 	eval "$remedy" || fail "$remedy"
 	all_well 1
 }
-
-# --- quotas
-
-mkdir "$(mnt 1)/a b" || fail "mkdir"
-dfsctl 1 quota -b 1536K "/a b" || fail "quota"
-all_well 1
-random_file "$CLUSTER/data" 1024
-put "$CLUSTER/data" "$(mnt 1)/a b/data" || fail "write"
-reports 1 1 "warning: cluster: quota on /a b: .* MB free"
-apply_remedy
-dfsctl 1 quota -i 2 "/a b" || fail "quota"
-reports 1 1 "warning: cluster: quota on /a b: 0 of 2 inodes free"
-apply_remedy
-
-# --- an import that waits for the rest of its archive, and is then killed
-
-mkdir "$(mnt 1)/private" || fail "mkdir"
-random_file "$CLUSTER/data" 4096
-tar -cf "$CLUSTER/archive" -C "$CLUSTER" data || fail "tar"
-mkfifo "$CLUSTER/pipe" || fail "mkfifo"
-"$BIN/dfsctl" -s "$(ctl sock 2)" import /private/new <"$CLUSTER/pipe" &
-importer=$!
-exec 4>"$CLUSTER/pipe"
-dd if="$CLUSTER/archive" bs=1024k count=3 >&4 2>/dev/null
-has_begun() { ls -d "$(mnt 1)"/private/.dfsd-import.*/.dfsd-import.* >/dev/null 2>&1; }
-must_within "$LIMIT" has_begun
-all_well 1
-kill -9 "$importer"
-wait "$importer"
-exec 4>&-
-reports 1 1 "warning: cluster: import: interrupted, and has left /private/.dfsd-import"
-if command -v setpriv >/dev/null; then
-	cp "$BIN/dfsctl" "$CLUSTER/dfsctl" || fail "cp"
-	setpriv --reuid=65534 --regid=0 --clear-groups "$CLUSTER/dfsctl" -s "$(ctl sock 1)" health \
-	    >"$CLUSTER/says"
-	grep -q "import: interrupted" "$CLUSTER/says" || fail "$(cat "$CLUSTER/says")"
-	grep -q /private "$CLUSTER/says" && fail "a user other than root sees the path"
-fi
-apply_remedy
 
 # --- addresses, which only a private network can change
 

@@ -25,6 +25,7 @@ import sys
 import time
 
 import restarts
+from advice import fill, healthy, remedy, shell
 from files import attempt, does
 from lockers import Locker, ctl, dfsctl, end_all, holders, waiters
 from nodes import CLUSTER, A, B, check, eventually, get, put, same, skip
@@ -111,15 +112,14 @@ def health_reports_a_fenced_node():
     send(signal.SIGSTOP, fused)
     try:
         ctl("heal")
-        eventually(fenced)
+        remedy(3, "fenced", "wait; if it persists, correct the other problems of that node")
         (problem,) = fenced()
         same(problem["node"], 1)
         check("all changes" in problem["text"], problem)
     finally:
         send(signal.SIGCONT, fused)
     holder.end()
-    wait_until_healthy()
-    put(f"{A}/stopped.after", b"x")
+    healthy(1, 2, 3)
     end_all()
 
 
@@ -140,17 +140,13 @@ def the_remedies_end_the_fences():
     take("alive")
     take("bequeathed")
     ctl("heal")
-
-    def commands():
-        return [it["remedy"].split(": ", 1)[1] for it in fenced() if "its lock on inode" in it["text"]]
-
-    eventually(lambda: len(commands()) == 2)
-    listed = b"".join(subprocess.check_output(it, shell=True, stderr=subprocess.DEVNULL) for it in commands())
-    same(listed.split(), [b"%d" % heir.pid])
+    (pid,) = remedy(3, "fenced", "on that node, end or restart that process: kill {}")
+    (find,) = remedy(3, "fenced", "on that node, end the processes that this lists: {}")
+    listed = shell(1, f"kill {pid}; {find}")
+    same(listed.split(), [str(heir.pid)])
     heir.terminate()
     same([alive.wait(), heir.wait()], [-signal.SIGTERM] * 2)
-    wait_until_healthy()
-    put(f"{A}/remedied", b"x")
+    healthy(1, 2, 3)
     end_all()
 
 
@@ -267,6 +263,7 @@ def new_mounts_are_not_fenced():
     end_all()
 
 
+fill(1)
 restarts.make_leader(2)
 for test in (
     health_reports_a_fenced_node,

@@ -25,6 +25,7 @@ import signal
 import subprocess
 from functools import partial
 
+from advice import advice
 from nodes import CLUSTER, A, B, check, eventually, get, put, same
 
 TOP, BIN = os.environ["TOP"], os.environ["BIN"]
@@ -143,7 +144,8 @@ def is_confined_in_unit(pid):
 
 def needs_chroot(unit, *words):
     done = subprocess.run(words, capture_output=True, preexec_fn=unit, check=False)
-    check(done.returncode == 1 and b"SystemCallFilter=chroot" in done.stderr, done)
+    same(done.returncode, 1, done)
+    advice(done.stderr, "chroot is forbidden: allow it, as with SystemCallFilter=chroot")
     return runs_in_unit(partial(unit, b"chroot"), *words)
 
 

@@ -19,6 +19,7 @@ import json
 import os
 import subprocess
 
+from advice import fill, healthy, remedy, shell
 from lockers import ctl, pids_of
 from nodes import (
     CLUSTER,
@@ -109,11 +110,17 @@ def with_conflict(fault, top):
     log = get(f"{CLUSTER}/n1/log").decode()
     same([name for name in lost if f"/{top}/{name}: change lost" not in log], [])
     same(get(f"{A}/{top}.broken/other"), b"kept")
-    dfsctl(1, "reload")
-    eventually(lambda: alarm() is None)
+    remedy(2, "loss", "see syslog and repeat the changes, then run dfsctl reload on that node", of=1)
+    for name in lost:
+        os.makedirs(os.path.dirname(f"{A}/{top}.broken/{name}"), exist_ok=True)
+        put(f"{A}/{top}.broken/{name}", filler.contents(name))
+    shell(1, "dfsctl reload")
+    healthy(1, 2, 3)
+    same(filler.missing(f"{C}/{top}.broken"), [])
     print(f"{fault}: {len(lost)} files were lost and reported")
     return True
 
+fill(1)
 bystander = os.open(f"{A}/bystander", os.O_RDWR | os.O_CREAT)
 pids = pids_of(1)
 without_conflict("hang", "hang")

@@ -21,6 +21,7 @@ import shutil
 import subprocess
 import time
 
+from advice import advice, fill, healthy, refusal, remedy
 from lockers import BIN, ctl, dfsctl, die, leader
 from nodes import CLUSTER, MOUNTS, A, B, Filler, answered, check, eventually, put, same
 
@@ -158,13 +159,18 @@ same(column("name")[:len(names)], names)
 count = show()["count"]
 for n in range(count, 256):
     run(2, "snapshot", "take", n)
-refused(1, "limit of 256", "snapshot", "take", "more")
+fill(1)
+same(advice(refusal(1, "snapshot", "take", "more"), "limit of {} reached: drop a snapshot"), ("256",))
+run(1, "snapshot", "drop", 254)
+eventually(lambda: "254" not in column("name"))
+run(1, "snapshot", "take", "more")
 run(1, "snapshot", "every", "24h", "keep", 2)
 eventually(lambda: re.match(r"DFSD WARNING: 0 critical, 1 warning.*\n.*limit of 256", health()))
 check("limit of 256" in run(1, "status"))
+remedy(1, "snapshot", "drop some with dfsctl snapshot drop")
 run(1, "snapshot", "drop", 255)
 eventually(lambda: re.fullmatch(r"1d-\d{8}T0000Z", column("name")[-1]))
-eventually(lambda: health().startswith("DFSD OK"))
+healthy(1, 2, 3)
 run(1, "snapshot", "every", "1d", "keep", 0)
 
 # With all of its snapshots, a schedule continues at the limit.

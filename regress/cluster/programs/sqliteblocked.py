@@ -20,6 +20,7 @@ import os
 import subprocess
 import sys
 
+from advice import healthy, remedy
 from databases import BUSY, Client, create, insert_when_free
 from files import attempt, command, does
 from lockers import end_all, shown, waiters
@@ -91,12 +92,13 @@ text = as_member(3, "show", "locks")
 check(f" {inode} " in text and "secret" not in text, text)
 
 # The remedy: end the transaction, and read on the mount of the writer.
-check("end it" in problem["remedy"] and "mount of the writer" in problem["remedy"], problem)
+remedy(1, "sqlite", "end it; run long readers and backups on the mount of the writer", of=2)
 reader.must("sql", "commit")
 eventually(lambda: not problems(1) and not guards(1))
 backup = long_reader(A)
 insert_when_free(writer).insert()
-eventually(lambda: attempt(1, "health").returncode == 0)
+healthy(1, 2, 3)
+writer.verify()
 backup.must("sql", "commit")
 
 # A reader that has yielded is not blamed for its next transaction.
