@@ -119,7 +119,11 @@ except subprocess.CalledProcessError:
     pass
 advice(log(3), f"{data(3)}: lock: Permission denied")
 os.chmod(f"{data(3)}/lock", 0o600)
+configure(3, "log limit 1024G")
 ctl("start", 3)
+advice(log(3), f"{data(3)}: log limit and reserve are")
+configure(3, without=["log"])
+does(3, "reload")
 
 same(warnings(3, "join", third), b"")
 healthy(1, 2, 3)
