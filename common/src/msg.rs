@@ -574,7 +574,7 @@ pub enum RaftdToFused {
     Drain { number: u64, mappings: bool },
     /// The process that has requested a claimed lock.  A fused of 0.3.0 does not save it.
     LockHolder { ino: InodeNo, owner: u64, pid: u32 },
-    /// Whether this node is a member of a cluster.  If not, this raftd never sends Resumed.
+    /// Whether this node is a member of a cluster.  If not, no mutation can succeed.
     Member(bool),
 }
 

@@ -25,7 +25,10 @@ long=$CLUSTER/long patient=$CLUSTER/patient
 
 has_no_quorum() { dfsctl 1 -j status | grep -q '"quorum":false'; }
 is_waiting() { dfsctl 1 show requests | grep -q "^$1 "; }
-is_mounted() { dfsctl "$1" show mounts | grep -q "^$2 .* starting$" && mount | grep -q " on $2 "; }
+# A node that has left can be current once more, if it starts before its removal is complete.
+is_mounted() {
+	dfsctl "$1" show mounts | grep -Eq "^$2 .* (starting|serving)$" && mount | grep -q " on $2 "
+}
 
 # all_end_within SECONDS DIRECTORY: too short for even one of the calls to reach its timeout.
 all_end_within() {

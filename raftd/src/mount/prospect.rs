@@ -29,7 +29,7 @@ pub enum Prospect {
     Quorum,
     /// It follows a resync that has a source.  The quorum counts as lost during a resync.
     Resync,
-    /// This node is no member of a cluster.
+    /// This node is no member of a cluster, so even a recovery would not last.
     Never,
 }
 

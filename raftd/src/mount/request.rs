@@ -90,10 +90,10 @@ impl Client {
             });
         } else if dirty {
             self.route_dirty(request, deadline);
-        } else if recovered {
-            self.route(request, deadline);
         } else if *self.mounts.prospect.borrow() == Prospect::Never {
             self.reply(request.id, 0, Err(FsError::NoQuorum));
+        } else if recovered {
+            self.route(request, deadline);
         } else if request.op.is_statfs() {
             spawn(self.clone().statfs_after_recovery(request, deadline));
         } else if writes && !self.waits_for_quorum() {

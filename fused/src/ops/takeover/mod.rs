@@ -34,7 +34,7 @@ pub(super) struct Takeover {
     /// The mount has had an earlier connection to raftd, and may have missed invalidations.
     has_reconnected: bool,
     outage: Option<Outage>,
-    /// raftd has said that this node is no member, so the outage lasts as long as that raftd.
+    /// raftd has said that this node is no member, so a mutation would wait in vain.
     pub is_outside_cluster: bool,
     raftd_late_since: Option<std::time::Instant>,
 }
