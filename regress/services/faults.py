@@ -114,6 +114,9 @@ def reboot(machines: list[Machine]) -> None:
 def restart(machines: list[Machine]) -> None:
     """dfsd is restarted, stopped and started, and killed; its mounts are new each time."""
     first, second, third = machines
+    with without_restarts(machines):
+        first.run("systemctl isolate multi-user.target")
+
     first.run("systemctl restart dfsd")
     settle(machines)
 
