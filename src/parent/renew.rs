@@ -23,9 +23,10 @@ use super::restart::{CANCEL_LIMIT, HAND_OVER_LIMIT};
 use super::slot::{Renewal, Running, Slot, State};
 use super::{Parent, Stop};
 use crate::mount;
-use common::conf::Mount;
+use common::conf::{Mount, MountId};
 use common::log::reason;
 use common::log_warnx;
+use common::sys::mount::blocks_lookups;
 use std::time::{Duration, Instant};
 
 /// The pause after a hand-over could not begin.  The old fused serves meanwhile.
@@ -94,7 +95,9 @@ impl Parent {
     fn may_renew(&self) -> bool {
         let is_stopping = self.stop != Stop::No || self.stop_by.is_some();
         let is_restarting = self.restart.is_some() || self.restart_check.is_some();
-        !is_stopping && !is_restarting && self.has_servers()
+        // The end of another mount's stop looks up paths, which a waiting mount can block.
+        let may_block = blocks_lookups() && self.mounts.values().any(Slot::is_stopping);
+        !is_stopping && !is_restarting && !may_block && self.has_servers()
     }
 
     pub fn renewal_deadline(&self) -> Option<Instant> {
@@ -122,14 +125,16 @@ impl Parent {
     /// The preparations look up paths, so all of them precede the first HandOver.
     fn begin_renewals(&mut self, now: Instant) {
         let due = self.mount_ids(|slot| slot.renewal_due_at().is_some_and(|at| at <= now));
+        // The statfs helper cannot reach a mount that was unmounted lazily.
+        let is_lost = |id: &&MountId| self.mounts.get(id).is_some_and(|slot| !slot.is_in_table());
+        if let Some(&id) = due.iter().find(is_lost) {
+            return self.mount_stop(id, true);
+        }
         for &id in &due {
             let (Some(m), Some(slot)) = (self.conf.mount(id), self.mounts.get_mut(&id)) else {
                 continue;
             };
-            // The statfs helper cannot reach a mount that was unmounted lazily.
-            if !slot.is_in_table() {
-                self.mount_stop(id, true);
-            } else if let Err(e) = slot.prepare_renewal(m, self.options.debug) {
+            if let Err(e) = slot.prepare_renewal(m, self.options.debug) {
                 log_warnx!("mount {}: {e}", slot.point.display());
                 slot.set_renewal(Renewal::Due(now + RETRY));
             }

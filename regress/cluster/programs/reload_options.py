@@ -239,3 +239,11 @@ if TAKES_OVER:
     for command in ("stop", "start", "wait"):
         ctl(command, 1)
     kept_mounts(under_load, without_quorum)
+
+    # The end of a mount looks up paths, so no hand-over may begin before it.
+    logged = len(get(f"{CLUSTER}/n1/log"))
+    mounts = "".join(f'mount "{point}" {{\ntimeout 77\n}}\n' for point in CHANGED)
+    put(f"{CLUSTER}/n1/conf", f"{HEAD}{mounts}".encode(), os.O_TRUNC)
+    same(does(1, "reload"), b"ok\n")
+    log = get(f"{CLUSTER}/n1/log")[logged:].decode()
+    check(log.index(f"{BYSTANDER}: detached") < log.index("taken over"), log)
