@@ -132,7 +132,7 @@ reports 3 2 "warning: node 1: refused: cluster secrets differ: .*: copy dfsd.key
 if grep -q '^net=netns' "$CLUSTER/cluster"; then
 	sed 's/^cluster .*/cluster "other"/' "$CLUSTER/conf" >"$conf" || exit 1
 	start_empty
-	reports 1 2 "warning: node 3: refused: handshake: cluster names differ: stop it, correct"
+	reports 1 2 "warning: node 3: refused: handshake: cluster names differ: compare .* correct"
 fi
 
 ctl kill 3 && rm -rf "$CLUSTER/n3/db" && mv "$CLUSTER/db" "$CLUSTER/n3/db" || exit 1

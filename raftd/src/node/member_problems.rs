@@ -73,14 +73,22 @@ impl Node {
             problems.retain(|problem| problem.kind != NOT_MEMBER);
             problems.push(alarm(Critical, NOT_MEMBER, &text, &remedy));
         } else if self.is_in_service() {
-            let is_alone = peers.members().is_empty();
-            let severity = if is_alone { Critical } else { Warning };
             let text = format!("second cluster: {called}, whose files it does not have");
-            let remedy = format!(
-                "if it belongs there, stop its services, save their new files, \
-                 follow \"Emptying a node\" in dfsd(8), then {join}; \
-                 otherwise run dfsctl remove {to} on that caller"
-            );
+            let remove =
+                format!("if it does not belong there, run dfsctl remove {to} on the caller");
+            // A node with peers may be needed for their quorum.
+            let (severity, remedy) = if peers.members().is_empty() {
+                let rejoin = format!(
+                    "if it belongs there, stop its services, save their new files, \
+                     follow \"Emptying a node\" in dfsd(8), then {join}; {remove}"
+                );
+                (Critical, rejoin)
+            } else {
+                (
+                    Warning,
+                    format!("run dfsctl health on the caller; {remove}"),
+                )
+            };
             problems.push(CtlProblem::new(severity, "expected", text, remedy));
         }
     }

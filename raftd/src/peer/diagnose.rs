@@ -69,9 +69,11 @@ impl Peers {
     /// A recent call from a member of another cluster (expected.rs).
     pub fn foreign_call(&self) -> Option<Call> {
         let (call, at) = self.me.calls.latest()?;
-        let is_static_peer = call.cluster == self.me.cluster && self.is_configured(call.from);
+        let is_removed = self.me.store.known_peers().is_removed(call.from);
+        let is_known = is_removed || self.is_configured(call.from);
         let is_member = |id: &NodeId| self.get(*id, |p| p.addr.ip()) == Some(call.addr);
-        let is_own = is_static_peer || self.members().iter().any(is_member);
+        let is_own =
+            (is_known && call.cluster == self.me.cluster) || self.members().iter().any(is_member);
         (at.elapsed() < REFUSAL_LIFETIME && !is_own).then_some(call)
     }
 
@@ -160,11 +162,14 @@ impl Peers {
         let remedy = match refusal {
             Refusal::Versions { .. } => UPGRADE.into(),
             Refusal::ClusterName if self.is_configured(id) => {
-                "stop it, correct the cluster name in its dfsd.conf, and move its data directory away".into()
+                let correct = "if its name is the wrong one, stop it, correct that, \
+                               and move its data directory away";
+                if_lost = Some(correct.into());
+                "compare the cluster name in dfsd.conf on both nodes".into()
             }
             Refusal::OtherNode { .. } => stranger(addr),
             Refusal::Secret => {
-                "copy dfsd.key from a working node, and run dfsctl restart on the refused one"
+                "copy dfsd.key from a working node to the new one, and run dfsctl restart there"
                     .into()
             }
             Refusal::Removed | Refusal::OwnClone => {

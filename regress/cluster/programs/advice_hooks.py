@@ -92,7 +92,9 @@ def stopped_hook_process():
 
 def missing_lock_file():
     hook(COPY, 'lock "/lock"')
-    (path,) = remedy(1, "hook", "create {} in the replicated file system as root, with mode 0600")
+    remedy(1, "hook", "create it in the replicated file system as root, with mode 0600")
+    texts = "\n".join(problem["text"] for problem in problems(1))
+    path = texts.partition("its lock file is missing: ")[2].splitlines()[0]
     advice(get(LOG), "hook {}: lock {}: no such file: create it as root, with mode 0600")
     put(A + path, b"", mode=0o600)
     works()

@@ -23,7 +23,7 @@ import subprocess
 import sys
 from unittest import mock
 
-from advice import advice, empty, fill, healthy, remedy, shell
+from advice import advice, empty, fill, healthy, problems, remedy, shell
 from files import attempt, command, does
 from lockers import TOP
 from nodes import CLUSTER, check, eventually, get, put, skip
@@ -139,7 +139,7 @@ def wrong_secret():
     put(f"{CLUSTER}/n3/dfsd.key", b"f" * 64 + b"\n", os.O_TRUNC)
     ctl("start", 3)
     remedy(
-        3, "refused", "copy dfsd.key from a working node, and run dfsctl restart on the refused one"
+        3, "refused", "copy dfsd.key from a working node to the new one, and run dfsctl restart there"
     )
     advice(get(f"{CLUSTER}/n3/log"), "cluster secrets differ: use the same key file")
     shutil.copy(f"{CLUSTER}/n1/dfsd.key", f"{CLUSTER}/n3/dfsd.key")
@@ -151,7 +151,15 @@ def wrong_name():
     empty(3)
     edit_conf(3, 'cluster "', 'cluster "x')
     ctl("start", 3)
-    remedy(1, "refused", "stop it, correct the cluster name in its dfsd.conf, and move its data directory away", 3)
+    # The misnamed node sees the same refusal, and must not advise emptying its peers.
+    remedy(3, "refused", "compare the cluster name in dfsd.conf on both nodes", 1)
+    check("data directory" not in str(problems(3)), problems(3))
+    remedy(
+        1,
+        "refused",
+        "if its name is the wrong one, stop it, correct that, and move its data directory away",
+        3,
+    )
     empty(3)
     edit_conf(3, 'cluster "x', 'cluster "')
     ctl("start", 3)

@@ -12,7 +12,7 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# cluster_up 3 -j prod
+# cluster_up 4 -f 3 -j prod
 
 """A node returns with an empty disk.  Its health is not OK, even after a mistaken init, and the
 remedies on either side lead back to one cluster."""
@@ -82,19 +82,25 @@ for name in ("prod", "other"):
     same(attempt(1, "health").returncode, 2)
     ctl("wait", 1)
     put(f"{CLUSTER}/n1/mnt/{name}", b"mail")
-    steps, removed = remedy(
+    steps, otherwise = remedy(
         1,
         "expected",
         "if it belongs there, stop its services, save their new files, "
-        'follow "Emptying a node" in dfsd(8), then {}; '
-        "otherwise run dfsctl remove {} on that caller",
+        'follow "Emptying a node" in dfsd(8), then {}; {}',
     )
+    (removed,) = advice(otherwise, "if it does not belong there, run dfsctl remove {} on the caller")
     same(removed, str(old_id))
     same(attempt(1, "status").returncode, 0)
     saved = get(f"{CLUSTER}/n1/mnt/{name}")
     if name == "other":
+        # With a peer of its own, the node is not told to empty itself.
+        ctl("start", 4)
+        does(4, "join", "-l", does(1, "token").strip())
+        remedy(1, "expected", "run dfsctl health on the caller; {}")
+        check("Emptying" not in remedies(1), problems(1))
         shell(2, f"dfsctl remove {removed}")
         eventually(lambda: attempt(1, "health").returncode == 0, "still expected")
+        ctl("stop", 4)
     rebuild(1)
     join(1, 2, *advice(steps, JOIN))
     put(f"{CLUSTER}/n1/mnt/{name}", saved)

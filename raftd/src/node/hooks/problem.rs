@@ -68,11 +68,8 @@ fn state_problem(hook: &CtlHook, lock: Option<&Path>) -> Option<CtlProblem> {
         _ if !hook.is_failing() => None,
         // Any user who can open the file can block the hook.
         (HookState::NoLockFile, _) => problem(
-            "its lock file is missing",
-            &format!(
-                "create {} in the replicated file system as root, with mode 0600",
-                lock?.display()
-            ),
+            &format!("its lock file is missing: {}", lock?.display()),
+            "create it in the replicated file system as root, with mode 0600",
         ),
         (HookState::Looping, _) => problem(
             "each run changes a watched path",
