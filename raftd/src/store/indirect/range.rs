@@ -211,7 +211,7 @@ fn read(path: &Path, buf: &mut [u8], offset: u64) -> io::Result<()> {
     if got < buf.len() {
         let text = format!(
             "{}: payload at offset {offset} is missing",
-            outer_path(&path)
+            outer_path(path)
         );
         return Err(invalid(text));
     }
