@@ -58,7 +58,7 @@ full: checks setup
 # Runs the scripts that CI omits and selected ones at length, and tests the packages; some hours
 # with two processors.
 # For the other mode: OPTIONS="ahead yes" make thorough.
-thorough: setup
+thorough: setup before
 	$(RUN) $$($(LIST) repeats)
 	$(MAKE) openbsd
 	PROFILE=sim sh sim/run named-more

@@ -24,7 +24,7 @@ use crate::peer::handshake::NO_NODE_ID;
 use common::ctl::health::CtlProblem;
 use common::ctl::health::Severity::{Critical, Warning};
 
-const HAS_LEFT: &str = "has left the cluster: stop dfsd and empty the data directory";
+const HAS_LEFT: &str = "has left the cluster: stop dfsd and move the data directory away";
 
 impl Node {
     /// The alarm of a node whose state is not in use, so that no other alarm matters.
@@ -33,7 +33,7 @@ impl Node {
         let (text, remedy) = if self.consensus.id() == NO_NODE_ID {
             (NO_CLUSTER, "use dfsctl init or dfsctl join")
         } else if membership::has_left(&self.consensus) {
-            (HAS_LEFT, "stop dfsd and empty the data directory")
+            (HAS_LEFT, "stop dfsd and move the data directory away")
         } else if store.is_expelled() {
             (recover::EXPELLED, EMPTY)
         } else if store.is_resyncing() {

@@ -162,7 +162,7 @@ impl Peers {
         let remedy = match refusal {
             Refusal::Versions { .. } => UPGRADE.into(),
             Refusal::ClusterName if self.is_configured(id) => {
-                let correct = "if its name is the wrong one, stop it, correct that, \
+                let correct = "if that node has the wrong one, stop it, correct it, \
                                and move its data directory away";
                 if_lost = Some(correct.into());
                 "compare the cluster name in dfsd.conf on both nodes".into()

@@ -157,7 +157,7 @@ def wrong_name():
     remedy(
         1,
         "refused",
-        "if its name is the wrong one, stop it, correct that, and move its data directory away",
+        "if that node has the wrong one, stop it, correct it, and move its data directory away",
         3,
     )
     empty(3)
