@@ -16,7 +16,8 @@
 
 TRIPLE=aarch64-unknown-linux-gnu
 
-# Where rustup has not added the target, cargo compiles Rust's library from source.
+# Where rustup has not added the target, cargo compiles Rust's library from source.  Do not use
+# the default target directory then: RUSTC_BOOTSTRAP would outdate all that is compiled there.
 find_arm64_rust() {
 	find_cargo || fail "no cargo"
 	[ ! -d "$(rustc --print target-libdir --target $TRIPLE)" ] || return 0

@@ -38,6 +38,7 @@ use common::fs::{Attr, InodeNo};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+/// The smallest page size.  It also serves for larger pages, because a READ covers whole ones.
 const PAGE: u64 = 4096;
 /// The most exact entries in `KernelCache::old_access`.
 const OLD_ACCESS_MAX: usize = 8;
