@@ -177,14 +177,15 @@ fn judge(me: NodeId, members: &[Member], voters: &[BTreeSet<NodeId>]) -> Vec<Ctl
     problems
 }
 
-/// Whether a majority of the voters besides `node` works, and one of those has the file data.  No
-/// remedy gives up a node otherwise: that would fail, or discard the only current copy.
+/// Whether the voters have a working majority with and without `node`, and another one has the file
+/// data.  No remedy gives up a node otherwise: that would fail, or discard the only current copy.
 fn can_spare(members: &[Member], voters: &[BTreeSet<NodeId>], node: NodeId) -> bool {
     let working = ids(members, Member::is_working);
     let copies = ids(members, |m| m.is_working() && !m.is_witness);
+    let has_majority = |set: &BTreeSet<NodeId>| (set & &working).len() >= majority(set);
     let is_enough = |set: &BTreeSet<NodeId>| {
         let others = set - &BTreeSet::from([node]);
-        (&others & &working).len() >= majority(&others) && !others.is_disjoint(&copies)
+        has_majority(set) && has_majority(&others) && !others.is_disjoint(&copies)
     };
     !voters.is_empty() && voters.iter().all(is_enough)
 }
