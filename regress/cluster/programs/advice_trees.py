@@ -179,6 +179,8 @@ def increments():
     put(f"{A}/site/page", b"small", os.O_TRUNC)
     does(1, "snapshot", "take", "base")
     os.mkdir(f"{A}/copies")
+    # A quota on existing files applies only after its scan.
+    does(1, "quota", "-b", "100M", "/copies")
     does(1, "import", "/copies/it's", data=does(1, "export", "-f", "base", "/site"))
     put(f"{A}/site/large", DATA * 2)
     increment = does(1, "export", "-i", "base", "/site")

@@ -63,6 +63,8 @@ with restarts.raftd_down(1):
 ctl("wait", 1)
 has_lost_its_lock(holder)
 same(get(f"{A}/held"), b"taken")
+# The entire node is fenced until its mounts are drained.
+eventually(lambda: attempt(1, "health").returncode == 0)
 bystander.must("write", "unaffected")
 bystander.must("fsync")
 end_all()
