@@ -29,10 +29,10 @@ MIB = 1 << 20
 print("a restore needs the quota of a file that is still open")
 saved = os.urandom(2 * MIB)
 os.mkdir(f"{A}/q")
+does(1, "quota", "-b", "3M", "/q")
 put(f"{A}/q/box", saved)
 does(1, "snapshot", "take", "q")
 put(f"{A}/q/box", os.urandom(2 * MIB))
-does(1, "quota", "-b", "3M", "/q")
 with open(f"{B}/q/box", "rb"):
     advice(
         refusal(1, "snapshot", "restore", "q", "/q"),

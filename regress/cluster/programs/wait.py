@@ -23,7 +23,7 @@ import sys
 
 import restarts
 from databases import Client, create
-from files import does
+from files import attempt, does
 from lockers import Locker, ctl, end_all, must_wait
 from nodes import CLUSTER, B, check, eventually, fails, get, libc, put, same, skip
 
@@ -216,6 +216,8 @@ def no_links():
     eventually(lambda: restarts.logged(1, "no quorum") > losses)
     ctl("heal")
     put(f"{MOUNT}/alone", b"")
+    # The mount of node 2 does not wait for its quorum.
+    eventually(lambda: attempt(2, "health").returncode == 0)
     for waiter, rival in zip(waiters, rivals):
         rival.must("close")
         same(waiter.answer(), "ok")
