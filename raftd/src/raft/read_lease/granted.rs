@@ -36,8 +36,6 @@ use std::time::Duration;
 
 /// A reader is dropped this long after its last request for contents.
 const READER_KEPT: Duration = Duration::from_secs(60);
-/// A node with a longer round trip gives up all contents at once, so that writers rarely wait for it.
-const DISTANT: Duration = Duration::from_millis(10);
 
 // Conflicts are found through a reader's write set, which must outlast its leases.
 const _: () = assert!(2 * LENGTH_MAX.as_millis() < READER_KEPT.as_millis());
@@ -234,13 +232,11 @@ impl Table {
         for grant @ Grant { node, except, .. } in &self.grants {
             let written = written.get(node).unwrap_or(&all);
             if now < grant.contents_until && !except.contents.covers(written) {
-                let rtt = peers.view(*node).and_then(|view| view.round_trip);
-                let is_distant = rtt > Some(DISTANT) && from != Some(*node);
                 let (scope, until) = conflicts
                     .entry(*node)
                     .or_insert((LeaseScope::default(), now));
                 let write_set = self.readers.get_mut(node).map(|(write_set, _)| write_set);
-                scope.contents = write_set.map_or(all.clone(), |it| it.widen(written, is_distant));
+                scope.contents = write_set.map_or(all.clone(), |it| it.widen(written));
                 *until = grant.contents_until.max(*until);
             }
             if Some(*node) != exempt && !except.cache.covers(&cache) {

@@ -166,12 +166,12 @@ impl WriteSet {
     }
 
     /// What a node is to give up because its lease covers `changed`: the whole set, with the blocks
-    /// of those inodes or, with `is_all`, everything.
-    pub fn widen(&mut self, changed: &InodeSet, is_all: bool) -> InodeSet {
+    /// of those inodes.
+    pub fn widen(&mut self, changed: &InodeSet) -> InodeSet {
         let mut wider = self.scope.clone();
         wider.subtract(&self.unallocated);
         fill_blocks(&mut wider, changed);
-        self.add(&if is_all { InodeSet::all() } else { wider });
+        self.add(&wider);
         self.add(changed);
         self.scope.clone()
     }

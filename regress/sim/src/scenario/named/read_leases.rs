@@ -278,8 +278,6 @@ fn round_trips_of_opens() {
                 }
             }
         });
-        // For the first change, a distant node gives up all contents.
-        sleep(SETTLE_TIME);
         check("open beside a writer", rtt);
         is_over.store(true, Relaxed);
         writing.join().unwrap();
@@ -334,7 +332,8 @@ fn round_trips_of_changes() {
     });
 }
 
-/// A writer that changes one file after another waits for few revocations.
+/// A writer that changes one file after another waits for few revocations: after four, the leader
+/// excludes the whole block of inode numbers.
 fn far_reader_rarely_delays_writer() {
     let test = Test::new();
     let [leader, reader, _] = test.hosts();
@@ -346,7 +345,7 @@ fn far_reader_rarely_delays_writer() {
         delayed += u32::from(took > FAR / 2);
         sleep(ms(80));
     }
-    if !(1..=3).contains(&delayed) {
+    if !(1..=5).contains(&delayed) {
         fail!("read lease: {delayed} changes have waited for a revocation");
     }
     test.cluster.finish();
