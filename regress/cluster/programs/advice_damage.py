@@ -37,6 +37,7 @@ from advice import (
 )
 from disks import MIB, db, log
 from files import attempt, does, local
+from machines import peers
 from nodes import CLUSTER, A, check, eventually, get, put, same, skip
 from restarts import ctl, edit_conf, make_leader, resync
 
@@ -50,6 +51,11 @@ def id_of(node):
 
 def texts(node):
     return "\n".join(problem["text"] for problem in problems(node))
+
+
+def last_index(node, of):
+    """Where the log of node `of` ends.  A follower knows that of its peers from their pings."""
+    return next(peer["matched"] for peer in peers(node) if peer["id"] == of)
 
 
 def backing_file(node, name):
@@ -129,14 +135,18 @@ def replace_disk(node):
 
 def rollback():
     """A firewall keeps the log from the restored node.  Without node 2, the cluster needs it."""
-    make_leader(1)
+    make_leader(2)
     ctl("stop", 3)
     shutil.copytree(db(3), f"{db(3)}.old")
     shell(3, f"chown -R _dfsd: {db(3)}.old")
     ctl("start", 3)
     name = fill(3)
     does(3, "get", f"/{name}")
+    last = last_index(3, of=3)
     healthy(1, 2, 3)
+    # Node 1 can detect the rollback only after a ping has shown it that node 3 has applied the file.
+    eventually(lambda: last_index(1, of=3) > last, "no ping")
+    make_leader(1)
     ctl("stop", 2, 3)
     shutil.rmtree(db(3))
     os.rename(f"{db(3)}.old", db(3))

@@ -20,7 +20,7 @@ import os
 
 from advice import STORED, advice, empty, fill, healthy, refusal, remedy
 from files import attempt, does
-from machines import PORT, address, configure, log, needs_namespaces, renew, token
+from machines import PORT, address, configure, log, needs_namespaces, peers, renew, token
 from nodes import CLUSTER, eventually, put, same
 from restarts import ctl, edit_conf, logged
 
@@ -95,6 +95,7 @@ configure(2, without=STATIC)
 renew(2, 3)
 ctl("start", 1)
 ctl("wait", 1)
+eventually(lambda: peers(1)[0]["member"], "the member table lacks the address of the node")
 fill(1)
 advice(
     refusal(1, "token"),
