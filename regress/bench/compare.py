@@ -24,8 +24,9 @@ The systems take turns within each run, so that a change in the machine's speed 
 each turn, the benchmark waits up to a second for the processors to become idle.  A set of many
 files is created once for each system, and read on every mount before each row that uses it.
 
-The rows named "...-far" run last, with 2 ms of round-trip time between the nodes (network.py).
-Each group of rows begins with the round-trip times, measured without load.
+The rows named "...-far" have 2 ms of round-trip time between the nodes (network.py), and those
+named "...-40ms" have 40.  Each group of rows begins with the round-trip times, measured without
+load.
 """
 
 import functools
@@ -40,15 +41,17 @@ import time
 from collections import defaultdict
 from collections.abc import Sequence
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from contextlib import nullcontext
 from pathlib import Path
 from threading import Barrier
 
 from network import delayed, round_trip
-from tasks import TASKS, Site, create_site, measure
+from tasks import DISTANT_TASKS, TASKS, Site, Task, create_site, measure
 from workloads import (
     DELAYED,
-    ROUND_TRIP_MS,
+    DISTANT,
     UNDELAYED,
+    Target,
     Worker,
     Workload,
     store,
@@ -65,6 +68,10 @@ SYSTEMS = ("dfsd", "moosefs", "glusterfs")
 PAUSE = 2
 # Threads that create and read the initial files.
 PREPARERS = 8
+ALL_WORKLOADS = UNDELAYED | DELAYED | DISTANT
+ALL_TASKS = TASKS | DISTANT_TASKS
+# The names of the rows, by the milliseconds that are added to each round trip.
+GROUPS = {0: [*UNDELAYED, "tree", *TASKS], 2: [*DELAYED], 40: [*DISTANT_TASKS, *DISTANT]}
 
 # The rate of each run, by system.
 Rates = dict[str, list[float]]
@@ -193,9 +200,9 @@ def compare_tree(directory: Path) -> None:
     schedule = [
         (system, tempfile.mkdtemp(dir=mounts_of(system, directory)[1])) for system in turns(SYSTEMS)
     ]
-    for title, command in (
-        ("files unpacked by tar", ["tar", "-xf", str(archive), "-C"]),
-        ("files removed by rm -rf", ["rm", "-rf"]),
+    for title, command, limit in (
+        ("files unpacked by tar", ["tar", "-xf", str(archive), "-C"], "two commits a file"),
+        ("files removed by rm -rf", ["rm", "-rf"], "one commit a file"),
     ):
         time.sleep(PAUSE)
         rates: Rates = defaultdict(list)
@@ -204,7 +211,7 @@ def compare_tree(directory: Path) -> None:
             began = time.monotonic()
             subprocess.run([*command, top], check=True)
             rates[system].append(FILES / (time.monotonic() - began))
-        report(title, rates)
+        report(title, rates, limit)
 
 
 @functools.cache
@@ -212,30 +219,31 @@ def site_of(system: str, directory: Path) -> Site:
     return create_site(mounts_of(system, directory), directory)
 
 
-def compare_task(name: str, directory: Path) -> None:
+def compare_task(task: Task, directory: Path) -> None:
     """The rate is in hundredths of a task, without the rests between the tasks."""
     rates: Rates = defaultdict(list)
     for system in turns(SYSTEMS):
         site = site_of(system, directory)
         wait_until_idle()
-        rates[system].append(100 / measure(TASKS[name], site)[0])
-    report(f"{TASKS[name].title} (%)", rates, TASKS[name].target)
+        rates[system].append(100 / measure(task, site)[0])
+    report(f"{task.title} (%)", rates, task.target)
 
 
-def report(title: str, rates: Rates, target: float | None = None) -> None:
+def report(title: str, rates: Rates, target: Target) -> None:
     """Prints the median rates, and the median of the ratios within a run."""
-    medians = "".join(f"{statistics.median(rates[system]):10.0f}" for system in SYSTEMS)
+    medians = [statistics.median(rates[system]) for system in SYSTEMS]
+    cells = "".join(f"{rate:10.{0 if rate >= 100 else 1}f}" for rate in medians)
     best = list(map(max, rates["moosefs"], rates["glusterfs"]))
-    print(f"{title:<32}{medians}{verdict(rates['dfsd'], best, target)}", flush=True)
+    print(f"{title:<32}{cells}{verdict(rates['dfsd'], best, target)}", flush=True)
     if "bindfs" in rates:
         title = f"  against bindfs ({statistics.median(rates['bindfs']):.0f})"
-        print(f"{title:<62}{verdict(rates['dfsd'], rates['bindfs'], None)}", flush=True)
+        print(f"{title:<62}{verdict(rates['dfsd'], rates['bindfs'])}", flush=True)
 
 
-def verdict(ours: list[float], theirs: list[float], target: float | None) -> str:
+def verdict(ours: list[float], theirs: list[float], target: Target = "") -> str:
     ratio = statistics.median(a / b for a, b in zip(ours, theirs, strict=True))
-    if target is None:
-        return f"{ratio:7.2f}"
+    if isinstance(target, str):
+        return f"{ratio:7.2f} {target}".rstrip()
     return f"{ratio:7.2f}{target:7.1f} {'PASS' if ratio >= target else 'MISS'}"
 
 
@@ -243,30 +251,33 @@ def compare(names: list[str], directory: Path) -> None:
     between = ", ".join(f"{round_trip(*pair):.2f}" for pair in itertools.combinations((1, 2, 3), 2))
     print(f"round trip: {between} ms between the nodes, {round_trip(1, 1):.2f} ms inside a node")
     columns = "".join(f"{system:>10}" for system in SYSTEMS)
-    print(f"{'per second':<32}{columns}  ratio target", flush=True)
+    print(f"{'per second':<32}{columns}  ratio target, or limit", flush=True)
     for name in names:
         if name == "tree":
             compare_tree(directory)
-        elif name in TASKS:
-            compare_task(name, directory)
+        elif name in ALL_TASKS:
+            compare_task(ALL_TASKS[name], directory)
         else:
             systems = (*SYSTEMS, "bindfs") if name == "serve" else SYSTEMS
-            compare_workload((UNDELAYED | DELAYED)[name], systems, directory)
+            compare_workload(ALL_WORKLOADS[name], systems, directory)
 
 
 def main() -> None:
-    known = [*UNDELAYED, "tree", *TASKS, *DELAYED]
+    known = [name for group in GROUPS.values() for name in group]
     for name in ROWS:
         if name not in known:
             sys.exit(f"compare: {name}: no such row: use {' '.join(known)}")
     if min(RUNS, DURATION, FILES) <= 0:
         sys.exit("compare: RUNS, DURATION and FILES must be positive")
     directory, names = Path(sys.argv[1]), ROWS or known
-    if near := [name for name in names if name not in DELAYED]:
-        compare(near, directory)
-    if far := [name for name in names if name in DELAYED]:
-        with delayed(ROUND_TRIP_MS, directory):
-            compare(far, directory)
+    # Creating a site with the delay would take many minutes.
+    if any(name in DISTANT_TASKS for name in names):
+        for system in SYSTEMS:
+            site_of(system, directory)
+    for milliseconds, group in GROUPS.items():
+        if chosen := [name for name in names if name in group]:
+            with delayed(milliseconds, directory) if milliseconds else nullcontext():
+                compare(chosen, directory)
 
 
 if __name__ == "__main__":

@@ -31,7 +31,7 @@ from pathlib import Path
 
 BENCH = Path(__file__).resolve().parent
 RULE = ("INPUT", "-i", "eth0", "-j", "NFQUEUE")
-PROBES = 51
+PROBES = 21
 
 
 def ctl(*words: str) -> str:

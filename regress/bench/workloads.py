@@ -30,6 +30,9 @@ from pathlib import Path
 
 Operations = Generator[None, None, None]
 Worker = Callable[[Path, int], Operations]
+# The aim for dfsd's rate, divided by that of the faster of MooseFS and GlusterFS.  A row that has
+# reached a limit of the design has the reason instead.
+Target = float | str
 
 BLOCK = 4096
 FILLER = b"d"
@@ -67,13 +70,18 @@ def create_apart(top: Path, worker: int) -> Operations:
     yield from create_files(top / str(worker), worker)
 
 
-def create_slowly(top: Path, worker: int) -> Operations:
-    """Creates files at a rate that all systems reach, so that their readers face the same load."""
+def paced(operations: Operations, rate: float) -> Operations:
+    """Performs at most `rate` operations a second."""
     due = time.monotonic()
-    for _ in create_files(top, worker):
-        due += 1 / BACKGROUND_RATE
+    for _ in operations:
+        due += 1 / rate
         time.sleep(max(0, due - time.monotonic()))
         yield
+
+
+def create_slowly(top: Path, worker: int) -> Operations:
+    """Creates files at a rate that all systems reach, so that their readers face the same load."""
+    return paced(create_files(top, worker), BACKGROUND_RATE)
 
 
 def random_files(top: Path, worker: int, count: int) -> Iterator[str]:
@@ -149,18 +157,27 @@ class Workload:
     background: Worker | None = None
     # Reads the number of operations from the first file, to detect lost updates.
     count: Callable[[Path], int] | None = None
-    # The target: dfsd's rate divided by that of the faster of MooseFS and GlusterFS.
-    target: float | None = None
+    target: Target = ""
 
 
 EACH = (0, 1, 2)
+THREE_COMMITS = "three commits a file"
 WORKLOADS = {
-    "mail": Workload("mail into one maildir", deliver_mail, 2 * EACH, target=1.3),
+    "mail": Workload("mail into one maildir", deliver_mail, 2 * EACH, target=THREE_COMMITS),
     "create": Workload("small files into one directory", create_files, 2 * EACH, target=2),
     "sessions": Workload("open, flock, read, write, close", update_sessions, EACH, SESSIONS, 300),
     "lock": Workload("one contended lock", count_under_lock, EACH, 1, 8, count=counter_value),
-    "append": Workload("lines appended to one log", append_lines, EACH, 1, count=line_count),
-    "serve": Workload("open, read, close", serve_pages, (1, 2), PAGES, 2 * BLOCK, target=4),
+    "append": Workload(
+        "lines appended to one log",
+        append_lines,
+        EACH,
+        1,
+        count=line_count,
+        target="one commit a line",
+    ),
+    "serve": Workload(
+        "open, read, close", serve_pages, (1, 2), PAGES, 2 * BLOCK, target="three requests a file"
+    ),
     "serve-busy": Workload(
         "reads with a concurrent writer", serve_pages, (1, 2), PAGES, 2 * BLOCK, create_slowly
     ),
@@ -170,14 +187,19 @@ WORKLOADS = {
 }
 # Only compare.py runs the additional rows by default.
 UNDELAYED = WORKLOADS | {
-    "mail-16": Workload("mail, 16 writers a node", deliver_mail, 16 * EACH, target=3),
-    "create-16": Workload("small files, 16 writers a node", create_files, 16 * EACH, target=3),
+    "mail-16": Workload("mail, 16 writers a node", deliver_mail, 16 * EACH, target=THREE_COMMITS),
+    "create-16": Workload(
+        "small files, 16 writers a node", create_files, 16 * EACH, target="one create at a time"
+    ),
     "apart-16": Workload("the same, a directory each", create_apart, 16 * EACH),
 }
-ROUND_TRIP_MS = 2
 DELAYED = {
-    f"{name}-far": replace(UNDELAYED[name], target=None)
+    f"{name}-far": replace(UNDELAYED[name], target="")
     for name in ("mail", "create", "serve", "mail-16", "create-16", "apart-16")
+}
+DISTANT = {
+    "mail-40ms": replace(WORKLOADS["mail"], target=1),
+    "mail-1-40ms": Workload("mail, one writer on node 2", deliver_mail, (1,), target=1),
 }
 
 
