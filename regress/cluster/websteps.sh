@@ -13,17 +13,21 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# websteps.sh: the examples of dfsd(8) that move a web root in and deploy a new one work as printed.
-# Only their local paths are replaced.
+# websteps.sh: the examples of dfsd(8) that move a web root in and deploy a new one work as printed,
+# and a page of that web root costs few requests.  Only their local paths are replaced.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
 
+webpage() { PYTHONPATH=$TOP/regress/bench python3 -B "$TOP/regress/cluster/webpage.py" "$@"; }
+
+umask 022
 cluster_up 1
 cd "$CLUSTER" || exit 1
 mkdir bin n1/htdocs new || exit 1
 echo one >n1/htdocs/index.html
 echo two >new/index.html
+{ webpage create n1/htdocs && webpage create new; } || fail "create the pages"
 tar -cf v2.tar -C new . || fail "tar"
 
 printf '#!/bin/sh\nexec "%s" -s "%s" "$@"\n' "$BIN/dfsctl" "$(ctl sock 1)" >bin/dfsctl
@@ -45,9 +49,11 @@ serves() { [ "$(cat n1/shared/current/index.html)" = "$1" ]; }
 run_commands "$(example 1)" || fail "import"
 run_commands "$(example 2)" || fail "mount"
 must_within "$LIMIT" serves one
+webpage count "$CLUSTER/n1/shared/current" || fail "the first version is slow"
 
 run_commands "$(example 3)" || fail "deploy"
 serves two || fail "the new version is not served"
+webpage count "$CLUSTER/n1/shared/current" || fail "the new version is slow"
 
 run_commands "$(example 3 | tail -n 2 | sed 's/ v2 / v1 /')" || fail "go back"
 serves one || fail "the old version is not served"
