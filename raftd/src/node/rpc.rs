@@ -98,6 +98,7 @@ async fn route(
         }
         PeerMsg::ReadIndex => return inbound.read_index(id, may_renew).await,
         PeerMsg::Propose(batch) => return inbound.propose(id, batch).await,
+        PeerMsg::RequestEarlyCommit => return inbound.request_early_commit(id).await,
         PeerMsg::LogGone { from, first } => {
             check_leader(peer, &from)?;
             if inbound.has_gap_before(first) {
@@ -187,6 +188,7 @@ async fn route(
         | PeerMsg::Load(_)
         | PeerMsg::MarginRep(_)
         | PeerMsg::OverviewRep { .. }
+        | PeerMsg::EarlyCommit { .. }
         | PeerMsg::VerifyRep(_)
         | PeerMsg::OrphansGivenUp(_)
         | PeerMsg::Unlocked(_)

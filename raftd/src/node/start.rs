@@ -27,6 +27,7 @@ use crate::mount::{DirtyReads, Mounts};
 use crate::peer::handshake::{LocalNode, NO_NODE_ID};
 use crate::peer::{server, Peers};
 use crate::raft::config::{self, Raft};
+use crate::raft::early_commit;
 use crate::raft::leader_lease::Leases;
 use crate::raft::network::NetworkFactory;
 use crate::raft::proposer::journal::Journal;
@@ -112,6 +113,7 @@ impl Node {
             journal,
         );
         let read_barrier = ReadIndex::start(raft.clone(), leases.clone(), applied.clone());
+        spawn(early_commit::request_offers(raft.clone(), leases.clone()));
         spawn(read_barrier.clone().renew_lease());
         spawn(read_barrier.clone().renew_announcements());
         let (quorum_tx, quorum) = watch::channel(true);

@@ -123,6 +123,8 @@ struct Peer {
     round_trip: Option<Duration>,
     /// The shortest of the recent ones, which load hardly affects.
     shortest_trip: Option<Duration>,
+    /// The last ones, oldest first.  They show a longer route much sooner than `shortest_trip`.
+    last_trips: [Duration; 3],
     /// The peer's own round-trip time to a quorum, as last reported.
     quorum_rtt: Option<Duration>,
     /// The last index of the peer's log, as last reported.
@@ -415,6 +417,7 @@ impl Peer {
             pongs_since_pinged: 0,
             round_trip: None,
             shortest_trip: None,
+            last_trips: Default::default(),
             quorum_rtt: None,
             last_index: 0,
             applied: 0,

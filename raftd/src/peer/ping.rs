@@ -114,6 +114,8 @@ impl Peers {
                 peer.round_trip = Some((3 * last.min(4 * took) + took) / 4);
                 let shortest = peer.shortest_trip.map_or(took, |last| last + last / 16);
                 peer.shortest_trip = Some(shortest.min(took));
+                let [_, second, third] = peer.last_trips;
+                peer.last_trips = [second, third, took];
                 peer.note_applied(pong);
                 peer.resync = pong.resync;
                 let first = self.me.store.log().first_index();
@@ -216,6 +218,12 @@ impl Peers {
         let others = table.values().filter(|p| p.links.is_some() && p.is_voter);
         let is_near = |p: &&Peer| p.up && p.shortest_trip.is_some_and(|rtt| rtt < limit);
         others.clone().filter(is_near).count() >= others.count().div_ceil(2).max(1)
+    }
+
+    /// Whether each of the last few round trips to the peer has taken longer than `limit`.
+    pub fn is_farther_than(&self, id: NodeId, limit: Duration) -> bool {
+        let is_farther = |peer: &Peer| peer.last_trips.iter().all(|trip| *trip > limit);
+        self.get(id, is_farther) == Some(true)
     }
 
     /// The round-trip time within which a majority of the voters, counting this node, answers.

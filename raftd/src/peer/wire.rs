@@ -238,6 +238,13 @@ pub enum PeerMsg {
         /// The end of the last complete pass, in seconds since 1970.
         last_scrub: Option<i64>,
     },
+    /// Since version 19.  Follows Propose; the reply is EarlyCommit or Refused (raft/early_commit.rs).
+    RequestEarlyCommit,
+    /// From the leader: `last` is committed once the receiver has flushed it in the leader's term.
+    EarlyCommit {
+        from: Vote,
+        last: LogId,
+    },
 }
 
 /// A read lease for all but `except`, which holds once `index` is applied.

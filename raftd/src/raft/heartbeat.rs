@@ -42,7 +42,7 @@ pub async fn answer(
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::env::clock::{sleep, timeout};
     use crate::peer::handshake::tests::{me, run};
@@ -54,11 +54,12 @@ mod tests {
     use openraft::entry::RaftEntry;
     use openraft::vote::RaftLeaderId;
     use std::pin::pin;
+    use std::sync::Arc;
     use std::time::Duration;
 
-    const LEADER: NodeId = NodeId(2);
+    pub const LEADER: NodeId = NodeId(2);
 
-    fn append(count: u64) -> AppendEntriesRequest<TypeConfig> {
+    pub fn append(count: u64) -> AppendEntriesRequest<TypeConfig> {
         let id = |index| LogId::new(LeaderId::new(1, LEADER).to_committed(), index);
         let entry = |index| Entry::new(id(index), EntryPayload::Blank);
         AppendEntriesRequest {
@@ -67,6 +68,17 @@ mod tests {
             entries: (0..count).map(entry).collect(),
             leader_commit: None,
         }
+    }
+
+    pub async fn start_raft(leases: &Arc<Leases>) -> Raft {
+        let me = &leases.peers.me;
+        let config = config::checked(config::config("test")).unwrap();
+        let network = NetworkFactory {
+            leases: leases.clone(),
+        };
+        let machine = StateMachine::new(me.store.clone(), Box::new(drop));
+        let raft = Raft::new(me.node, config, network, me.store.log().clone(), machine);
+        raft.await.unwrap()
     }
 
     async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
@@ -85,14 +97,8 @@ mod tests {
             let node = me(1);
             let store = node.identity.store.clone();
             let leases = Leases::new(Peers::new(node.identity, &[]));
-            let config = config::checked(config::config("test")).unwrap();
-            let network = NetworkFactory {
-                leases: leases.clone(),
-            };
             let log = store.log();
-            let machine = StateMachine::new(store.clone(), Box::new(drop));
-            let raft = Raft::new(NodeId(1), config, network, log.clone(), machine);
-            let raft = raft.await.unwrap();
+            let raft = start_raft(&leases).await;
             raft.append_entries(append(0)).await.unwrap().unwrap();
 
             // No segment can be created while a directory has its temporary name.

@@ -19,7 +19,7 @@ use super::config::Raft;
 use super::leader_lease::Leases;
 use super::proposer::Proposer;
 use super::round;
-use super::{heartbeat, read_index, submit, vote_guard, Consensus};
+use super::{early_commit, heartbeat, read_index, submit, vote_guard, Consensus};
 use crate::env::clock::timeout;
 use crate::env::task::spawn;
 use crate::peer::server::{Accepted, REPLY_MAX};
@@ -198,6 +198,15 @@ impl Inbound {
             true => Ok(()),
             false => self.conn.reply(id, PeerMsg::NotLeader).await,
         }
+    }
+
+    /// Answers with an offer once this node has flushed the peer's proposals, or with Refused.
+    pub async fn request_early_commit(&mut self, id: RequestId) -> io::Result<()> {
+        let raft = self.raft.clone();
+        let leases = self.leases.clone();
+        let peer = self.conn.peer;
+        let answer = async move { early_commit::offer(&raft, &leases, peer).await };
+        self.conn.reply_later(id, answer).await
     }
 
     /// Serves an append that omits the payloads at the positions `own`, which this node proposed.

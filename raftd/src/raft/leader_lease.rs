@@ -19,6 +19,7 @@
 //! majority has acknowledged.  A leadership transfer or a system suspend voids the lease.
 
 use super::config::{Raft, LEASE};
+use super::early_commit::EarlyCommits;
 use super::read_lease::{delegated_to_others, GrantedLeases, HeldLease};
 use super::round::Rounds;
 use crate::env::clock::{boottime, Instant};
@@ -49,8 +50,10 @@ pub struct Leases {
     pub granted: GrantedLeases,
     pub held: Arc<HeldLease>,
     pub(super) rounds: Rounds,
+    pub(super) early_commits: EarlyCommits,
     /// The highest index that this node has applied, or has reported to a follower as committed.
-    /// While this node leads, no caller anywhere has been acknowledged beyond it.
+    /// While this node leads, no caller anywhere has been acknowledged beyond it, except for an
+    /// early commit.
     acked_index: AtomicU64,
     /// The last term in which this node began a leadership transfer, which voids its lease.
     transfer_term: AtomicU64,
@@ -76,6 +79,7 @@ impl Leases {
             granted: GrantedLeases::default(),
             held: Arc::default(),
             rounds: Rounds::default(),
+            early_commits: EarlyCommits::default(),
             acked_index: AtomicU64::new(0),
             transfer_term: AtomicU64::new(0),
             transferring: tokio::sync::Mutex::default(),

@@ -22,6 +22,7 @@
 //! vote_guard          no vote from a new or rolled-back data directory
 //! proposer, submit    a write: queued here, sent to the leader, appended there
 //! round               holds small proposals on the leader, so that they share a commit
+//! early_commit        a distant follower commits its own proposals
 //! read_index          a read: waits until the leader's read index is applied here
 //! leader_lease        lets the leader answer that without a round of heartbeats
 //! read_lease          lets a node skip that wait, and lets its mounts cache
@@ -33,6 +34,7 @@
 mod batching;
 pub mod config;
 mod convert;
+pub mod early_commit;
 mod heartbeat;
 pub mod inbound;
 pub mod leader_lease;

@@ -20,7 +20,8 @@
 //! that the entry is committed.  The read index is therefore the highest index that the leader has
 //! applied itself or reported as committed.  A reply to a follower also covers the leader's commit
 //! index, because a read on the leader can see an entry that is still being applied.  The leader
-//! answers at once while its lease holds, and otherwise after a round of heartbeats.
+//! answers at once while its lease holds, and otherwise after a round of heartbeats.  If a follower
+//! may have committed an entry by itself, the leader first waits for that commit (early_commit.rs).
 //!
 //! A follower has one request in flight, which serves all callers that arrived before it was sent.
 //! Renewals are sent beside it, so that no caller waits for one.  A read lease (read_lease/) avoids
@@ -30,6 +31,7 @@ mod announce;
 mod renewal;
 
 use super::config::{Raft, HEARTBEAT, LEASE, OVERHANG};
+use super::early_commit;
 use super::leader_lease::Leases;
 use super::proposer::{ClientId, Proposer};
 use super::read_lease::{self, HeldLease, SharedLease};
@@ -305,6 +307,7 @@ pub async fn read_index(raft: &Raft, leases: &Leases) -> Option<u64> {
     if leases.peers.me.store.is_resyncing() {
         return None;
     }
+    early_commit::await_offers(raft, leases).await?;
     let asked = Instant::now();
     let is_leased = |at: Instant| at.elapsed() < LEASE - LEASE_SLACK;
     let term = raft.metrics().borrow_watched().current_term;

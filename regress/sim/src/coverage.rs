@@ -25,6 +25,9 @@ use std::time::Duration;
 
 const LOSS: &str = "acknowledged changes: not committed";
 
+pub const EARLY_COMMIT: &str = "raftd: early commit";
+pub const OUTDATED_OFFER: &str = "raftd: outdated offer of an early commit";
+
 /// A part of a log line, and the path that it shows.
 const PATHS: &[(&str, &str)] = &[
     ("leader, term", "election won"),
@@ -50,6 +53,8 @@ const PATHS: &[(&str, &str)] = &[
     ("waiting for its queue", "request behind a queue"),
     ("delaying its writer", "back pressure"),
     ("proposal postponed", "proposal postponed"),
+    ("committing entry", "early commit"),
+    ("the offer is outdated", "outdated offer of an early commit"),
     ("fatal in", "fatal exit"),
 ];
 

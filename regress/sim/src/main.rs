@@ -51,6 +51,7 @@ mod time;
 mod tuning;
 mod workload;
 
+use raftd::env::tuning::Tunable;
 use scenario::named::{self, Scenario};
 use std::process::ExitCode;
 
@@ -127,6 +128,11 @@ fn simulate(seed: u64, (name, scenario): Scenario) -> ! {
     let is_small = name == SMALL_DISKS || named::needs_small_disks(name);
     if is_small || name == runner::RANDOM && random::chance(0.35) {
         tuning::scale_down(&mut overrides);
+    }
+    if named::needs_whole_log_cache(name) {
+        overrides
+            .values
+            .retain(|(tunable, _)| *tunable != Tunable::LogCacheBytes);
     }
     kernel::boot(is_openbsd);
     trace!(

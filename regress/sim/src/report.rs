@@ -74,6 +74,10 @@ pub fn add(name: &str, times: u64) {
     *COUNTS.lock().unwrap().entry(name.into()).or_default() += times;
 }
 
+pub fn counted(name: &str) -> u64 {
+    COUNTS.lock().unwrap().get(name).copied().unwrap_or(0)
+}
+
 /// Prints the result, and ends the process.
 pub fn finish(failure: Option<String>) -> ! {
     let mut out = String::new();

@@ -21,8 +21,8 @@ use crate::fs::op::Op;
 use crate::fs::payload::Payload;
 use crate::peer::link::Link;
 use crate::peer::wire::{PeerMsg, Proposal};
-use crate::raft::round;
 use crate::raft::submit::{may_write, submit};
+use crate::raft::{early_commit, round};
 use crate::util::MutexGuard;
 use common::fs::{FsError, NodeId};
 use common::log_debug;
@@ -232,7 +232,7 @@ impl Proposer {
                 }
             }
             Route::Remote { link, .. } => {
-                match timeout(TICK, link.send(PeerMsg::Propose(batch))).await {
+                match timeout(TICK, self.send_remote(link, batch)).await {
                     Ok(queued) => queued?,
                     // The link is busy and has not taken the batch.
                     Err(_) => return Ok(true),
@@ -267,7 +267,7 @@ impl Proposer {
         drop(window);
         let send = async {
             match link {
-                Some(link) => link.send(PeerMsg::Propose(batch)).await.is_ok(),
+                Some(link) => self.send_remote(&link, batch).await.is_ok(),
                 None => self.submit_locally(batch).await,
             }
         };
@@ -288,6 +288,12 @@ impl Proposer {
     fn must_hold(&self, window: &Window) -> bool {
         let (ops, bytes) = window.unsent(DELAY.ops);
         (1..DELAY.ops).contains(&ops) && self.leases.rounds.must_hold(&self.leases.peers, bytes)
+    }
+
+    async fn send_remote(&self, link: &Link, batch: Vec<Proposal>) -> io::Result<()> {
+        link.send(PeerMsg::Propose(batch)).await?;
+        early_commit::note_proposal(&self.raft, &self.leases);
+        Ok(())
     }
 
     async fn submit_locally(&self, batch: Vec<Proposal>) -> bool {

@@ -51,6 +51,7 @@ use serde::{de::DeserializeOwned, Serialize};
 use std::io;
 use std::path::Path;
 use std::sync::{mpsc, Arc};
+use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
 /// Approximate memory of an entry without its body and payload, in bytes.
@@ -166,6 +167,24 @@ impl LogStore {
     /// Bytes that are appended but not yet durable.
     pub fn queued_bytes(&self) -> usize {
         self.wal.queued_bytes()
+    }
+
+    /// Whether the uncommitted entries take more than about `limit` bytes, which must be less than
+    /// the size of the cache.
+    pub fn has_more_uncommitted_than(&self, limit: usize) -> bool {
+        let log_index = self.shared.lock();
+        let newest = log_index.recent.iter().rev();
+        let mut uncommitted = newest.take_while(|it| Some(it.entry.log_id) > log_index.committed);
+        let mut bytes = 0;
+        uncommitted.any(|cached| {
+            bytes += cached.cost;
+            bytes > limit
+        })
+    }
+
+    /// See `Wal::flush_time`.
+    pub fn flush_time(&self) -> Duration {
+        self.wal.flush_time()
     }
 
     /// The most bytes that an entry and its payload can take.

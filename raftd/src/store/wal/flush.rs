@@ -545,7 +545,10 @@ impl Flusher {
         write_all(&self.shared, &self.file, &mut slices, self.start)
             .map_err(|err| self.context("write", err))?;
         self.sync().map_err(|err| self.context("fdatasync", err))?;
-        LOG_FLUSH.record(began.elapsed());
+        let took = began.elapsed();
+        LOG_FLUSH.record(took);
+        let flush_micros = &self.shared.counters.flush_micros;
+        flush_micros.store(took.as_micros() as u64, Ordering::Relaxed);
         add(&self.shared.counters.written, end - self.start);
         self.copied.clear();
         self.copied.shrink_to(COPIED_MAX);

@@ -302,6 +302,8 @@ pub struct WalStats {
 #[derive(Default)]
 struct Counters {
     flushes: AtomicU64,
+    /// See `Wal::flush_time`.
+    flush_micros: AtomicU64,
     groups: AtomicU64,
     written: AtomicU64,
     payload: AtomicU64,
@@ -474,6 +476,11 @@ impl Wal {
 
     pub fn unallocated(&self) -> u64 {
         self.pool.unallocated()
+    }
+
+    /// How long it has taken to write and sync the last group or mark.
+    pub fn flush_time(&self) -> Duration {
+        Duration::from_micros(self.shared.counters.flush_micros.load(Ordering::Relaxed))
     }
 
     pub fn stats(&self) -> WalStats {

@@ -40,9 +40,11 @@ mod operator;
 mod schedule;
 mod space;
 
-use crate::random::{below, chance};
+use crate::random::{below, chance, millis};
+use crate::report::count;
 use crate::tuning::has_small_disks;
 use cluster::Cluster;
+use fault::{one_way, Fault};
 use formation::Layout;
 use operator::Operator;
 use std::time::Duration;
@@ -55,6 +57,11 @@ pub fn run() {
     if has_small_disks() && chance(0.3) {
         cluster.workload.allow_quota_errors();
         _ = space::set_limit(&cluster.node(1));
+    }
+    if chance(0.3) {
+        count("cluster: distant nodes");
+        let hosts = Vec::from_iter(1..=HOSTS_MAX);
+        cluster.inject(Fault::Delay(one_way(&hosts, &hosts), millis(2, 30)));
     }
     let operator = Operator::start(&cluster);
     schedule::run(&cluster);

@@ -29,6 +29,7 @@ mod cached_paths;
 mod caches;
 mod clocks;
 mod disks;
+mod early_commit;
 mod fencing;
 mod full_log;
 mod group_commit;
@@ -62,6 +63,7 @@ pub fn all() -> Vec<Scenario> {
         read_leases::SCENARIOS,
         clocks::SCENARIOS,
         group_commit::SCENARIOS,
+        early_commit::SCENARIOS,
         disks::SCENARIOS,
         full_log::SCENARIOS,
         shared_disk::SCENARIOS,
@@ -78,6 +80,11 @@ pub fn all() -> Vec<Scenario> {
 pub fn needs_small_disks(name: &str) -> bool {
     let mut small = full_log::SCENARIOS.iter().chain(shared_disk::SCENARIOS);
     name == "damaged_records_of_founder" || small.any(|named| named.0 == name)
+}
+
+/// raftd measures the uncommitted part of its log in that cache.
+pub fn needs_whole_log_cache(name: &str) -> bool {
+    name == "early_commit_behind_backlog"
 }
 
 /// No faults; measures the speed of the simulator.

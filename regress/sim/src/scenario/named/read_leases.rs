@@ -284,15 +284,15 @@ fn round_trips_of_opens() {
     });
 }
 
-/// A change takes only the two round trips of its commit.
+/// A change takes only the round trip of its early commit.
 /// Each rename directly precedes the next create.
 fn round_trips_of_changes() {
     const CALLS: [(&str, u32); 5] = [
-        ("create", 2),
-        ("mkdir", 2),
-        ("chmod", 2),
-        ("unlink", 2),
-        ("rename", 2),
+        ("create", 1),
+        ("mkdir", 1),
+        ("chmod", 1),
+        ("unlink", 1),
+        ("rename", 1),
     ];
     let test = Test::new();
     let ([leader, host, _], dir) = (test.hosts(), test.dir);
