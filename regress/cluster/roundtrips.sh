@@ -14,7 +14,8 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 # roundtrips.sh: on a distant follower, an open needs no read barrier at the leader.  Nor do create,
-# mkdir, chmod, unlink and rename, which take one log entry each.
+# mkdir, chmod, unlink and rename, which take one log entry each.  Nor does a web page after
+# another node has written an unrelated file or renamed an unrelated directory.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"

@@ -21,6 +21,7 @@ use raftd::fs::apply::{apply_acknowledged, speculate};
 use raftd::fs::delegation::{uses_current_rules, RESERVE_INODES, SINCE, SPECULATIVE_MAX};
 use raftd::fs::inode_set::InodeSet;
 use raftd::fs::{superblock, Delegation};
+use raftd::peer::handshake::VERSIONS;
 use raftd::raft::read_lease::{LogProgress, WriteSet};
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -319,13 +320,16 @@ fn moving_a_directory_is_blocked() {
     assert_eq!(moved, Verdict::Done(Ok(Reply::Done)));
 }
 
+/// A cluster version at which moving a directory changes all inodes for a lease, and the newest.
+const LEVELS: [u16; 2] = [SINCE, *VERSIONS.end()];
+
 /// Simulates a leader that applies `log` late and keeps granting read leases, and a follower that
 /// applies each entry at once.  The leases are for the node with session `reader`, which checks its
 /// own self-contained operations.  Returns the number granted while entries were in flight.
-fn lead(log: &[Entry], seed: u64, reader: SessionId) -> usize {
+fn lead(log: &[Entry], seed: u64, reader: SessionId, level: u16) -> usize {
     let [mut leader, mut follower] = [(); 2].map(|()| Node {
         session: SessionId(0),
-        ..nodes().remove(0)
+        ..nodes_of(level).remove(0)
     });
     let (mut busy, mut dice, mut now) = (WriteSet::new(None), Rng(seed), Instant::now());
     let (mut leases, mut given) = (VecDeque::<InodeSet>::new(), 0);
@@ -343,7 +347,12 @@ fn lead(log: &[Entry], seed: u64, reader: SessionId) -> usize {
         let ops = Vec::from_iter((!is_own).then_some(&op));
         let may = busy.note_proposed(&leader.t.meta, &ops, by_reader, now);
         leases.retain(|except| except.covers(&may));
-        let mut touched = InodeSet::touched(&follower.t.meta.read(), &entry.cmd.op).unwrap();
+        let footprint = if level == SINCE {
+            InodeSet::touched
+        } else {
+            InodeSet::touched_directly
+        };
+        let mut touched = footprint(&follower.t.meta.read(), &entry.cmd.op).unwrap();
         let new = superblock::load(&follower.t.meta.read()).unwrap().next_ino;
         let is_predicted = |ino: &InodeNo| {
             let scope = InodeSet::of([*ino]);
@@ -395,10 +404,10 @@ fn lead(log: &[Entry], seed: u64, reader: SessionId) -> usize {
 
 #[test]
 fn nothing_changes_under_a_lease() {
-    for seed in 5..=6 {
-        let (nodes, log) = random_log(seed, SINCE);
+    for (seed, level) in (5..).zip(LEVELS) {
+        let (nodes, log) = random_log(seed, level);
         for reader in [SessionId(0), nodes[0].session] {
-            assert!(lead(&log, seed, reader) > log.len() / 4);
+            assert!(lead(&log, seed, reader, level) > log.len() / 4);
         }
     }
 }
@@ -407,26 +416,31 @@ fn nothing_changes_under_a_lease() {
 /// entry of the reader has put there.
 #[test]
 fn nothing_changes_under_the_lease_of_a_writer() {
-    let (mut nodes, mut log, mut dice) = (nodes(), Vec::new(), Rng(8));
+    let level = *VERSIONS.end();
+    let (mut nodes, mut log, mut dice) = (nodes_of(level), Vec::new(), Rng(8));
     for _ in 0..6000 {
         let [a, b] = [(); 2].map(|()| dice.below(6).to_string());
         let node = &mut nodes[usize::from(dice.below(8) == 0)];
-        node.propose(match dice.below(5) {
+        node.propose(match dice.below(9) {
             0 | 1 => create(ROOT, &a),
             2 => unlink(ROOT, &a),
+            3 => mkdir(ROOT, &a),
+            4 => rmdir(ROOT, &a),
+            5 => rename_how(ROOT, &a, ROOT, &b, RenameHow::Exchange),
             _ => rename(ROOT, &a, ROOT, &b),
         });
         node.send(&mut log);
     }
-    assert!(lead(&log, 8, nodes[0].session) > log.len() / 4);
+    assert!(lead(&log, 8, nodes[0].session, level) > log.len() / 4);
 }
 
 /// Read leases also cover a file that is renamed so often that the leader's state never has its
 /// current name.
 #[test]
 fn nothing_changes_under_a_lease_with_repeated_renames() {
-    for make in [create, mkdir] {
-        let (mut node, mut log) = (nodes().remove(0), Vec::new());
+    let makers = [create, mkdir];
+    for (make, level) in makers.iter().flat_map(|make| LEVELS.map(|it| (make, it))) {
+        let (mut node, mut log) = (nodes_of(level).remove(0), Vec::new());
         node.propose(make(ROOT, "0"));
         // Pad the log until the leader has applied that.
         (0..20).for_each(|_| node.propose(Op::Nop));
@@ -434,6 +448,6 @@ fn nothing_changes_under_a_lease_with_repeated_renames() {
             node.propose(rename(ROOT, &n.to_string(), ROOT, &(n + 1).to_string()));
         }
         node.send(&mut log);
-        lead(&log, 7, node.session);
+        lead(&log, 7, node.session, level);
     }
 }

@@ -31,7 +31,8 @@ impl InodeSet {
         InodeSet::collect(v, op, true)
     }
 
-    /// Like `touched`, but moving a directory does not touch the inodes beneath it.
+    /// Like `touched`, but moving a directory does not touch the inodes beneath it.  It is up to
+    /// the caller that an earlier move can change where the paths of a transaction lead.
     pub fn touched_directly(v: &View<'_>, op: &Op) -> MetaResult<InodeSet> {
         InodeSet::collect(v, op, false)
     }
@@ -95,7 +96,7 @@ impl Op {
             return Ok(scope.contains(ino));
         }
         let may_create = self.edit().created().is_some() && unallocated(v)?.intersects(scope);
-        Ok(may_create || InodeSet::touched(v, self)?.intersects(scope))
+        Ok(may_create || InodeSet::touched_directly(v, self)?.intersects(scope))
     }
 }
 

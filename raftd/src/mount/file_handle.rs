@@ -117,7 +117,13 @@ impl Client {
 
     /// Fails with `Stale` unless `ino` exists below the root of this mount.
     async fn check_handle(self: &Arc<Self>, id: ReqId, ino: InodeNo, end: Instant) -> FsResult<()> {
-        self.pass_barrier(id, &InodeSet::of([ino]), end).await?;
+        // Any directory above `ino` may have been moved into a subtree.
+        let scope = if self.root() == Some(InodeNo::ROOT) {
+            InodeSet::of([ino])
+        } else {
+            InodeSet::all()
+        };
+        self.pass_barrier(id, &scope, end).await?;
         let (attr, root) = (self.handle_attr(ino)?, self.to_global_ino(InodeNo::ROOT)?);
         let is_inside = if root == InodeNo::ROOT {
             true

@@ -225,9 +225,10 @@ impl Client {
     }
 
     /// Read barrier for the inodes in `scope`: waits until this node has applied every change to
-    /// them, and every directory rename, that any node has acknowledged.  That can require
-    /// recalling other nodes' write delegations.  It is skipped if the mount accepts stale data
-    /// (`dirty`), or if this node has the delegation itself (`is_latest`).
+    /// them that any node has acknowledged.  That can require recalling other nodes' write
+    /// delegations.  It is skipped if the mount accepts stale data (`dirty`), or if this node has
+    /// the delegation itself (`is_latest`).  Moving a directory does not change the inodes beneath
+    /// it, so a read that depends on their paths needs all inodes as its scope.
     pub(super) async fn pass_barrier(
         &self,
         id: ReqId,

@@ -25,12 +25,16 @@ import subprocess
 import time
 
 from lockers import dfsctl, leader
-from nodes import C, get, mkfile, put, retry
+from nodes import B, C, eventually, get, mkfile, put, retry
 
 # Keeps the node below the rate at which it shares its lease with fused, whose reads count as
 # unasked but not as barriers.
 PAUSE = 0.5
 NAMES = (f"{C}/{n}" for n in itertools.count())
+OTHERS = (f"other/{n}" for n in itertools.count())
+PAGE = [f"{C}/www/{n}" for n in range(30)]
+# The leader excludes a busy block of this many inode numbers from read leases as a whole.
+BLOCK = 256
 
 
 def counts():
@@ -76,6 +80,45 @@ def rename_is_cheap():
     return costs("rename", 1, os.rename, path, next(NAMES))
 
 
+def remote_barriers():
+    """Node 3's read barriers that took most of its round trip, or longer."""
+    metrics = subprocess.check_output(dfsctl(3, "show", "metrics"), text=True)
+    total = re.search(r"^dfsd_barrier_seconds_count\S* (\d+)", metrics, re.MULTILINE)
+    bucket = r'^dfsd_barrier_seconds_bucket\S*le="0.032768"\S* (\d+)'
+    local = re.search(bucket, metrics, re.MULTILINE)
+    return int(total[1]) - int(local[1])
+
+
+def page_trips(paths):
+    before = remote_barriers()
+    for path in paths:
+        for suffix in ".local", ".override":
+            os.path.exists(path + suffix)
+        get(path)
+    return remote_barriers() - before
+
+
+def page_is_local_after(what, change):
+    """Calls `change` with a new directory on node 2, once node 3's lease covers that."""
+    name = next(OTHERS)
+    os.mkdir(f"{B}/{name}")
+    mkfile(f"{B}/{name}/file")
+    eventually(lambda: page_trips([f"{C}/{name}/file", *PAGE]) == 0, "lease")
+    change(f"{B}/{name}")
+    trips = page_trips(PAGE)
+    print(f"page after {what}: {trips} round trips")
+    # The count includes the lookups with which node 3 follows a renamed directory.
+    return trips <= 2 and leader() != 3
+
+
+def write_file(directory):
+    put(f"{directory}/file", b"data")
+
+
+def rename_directory(directory):
+    os.rename(directory, f"{directory}.old")
+
+
 put(f"{C}/file", b"data")
 retry(lambda: costs("open", 0, get, f"{C}/file"), "cost of open")
 retry(lambda: costs("create", 1, create, next(NAMES)), "cost of create")
@@ -83,3 +126,10 @@ retry(lambda: costs("mkdir", 1, os.mkdir, next(NAMES)), "cost of mkdir")
 retry(lambda: costs("chmod", 1, os.chmod, new_file(), 0o600), "cost of chmod")
 retry(unlink_is_cheap, "cost of unlink")
 retry(rename_is_cheap, "cost of rename")
+
+os.mkdir(f"{B}/www")
+for number in range(len(PAGE) + BLOCK):
+    mkfile(f"{B}/www/{number}")
+os.mkdir(f"{B}/other")
+retry(lambda: page_is_local_after("a write", write_file), "page after a write")
+retry(lambda: page_is_local_after("a rename", rename_directory), "page after a rename")

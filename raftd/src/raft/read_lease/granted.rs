@@ -14,7 +14,7 @@
 
 //! The leader's side: grants leases, and narrows them before a change.
 
-use super::periods::Periods;
+use super::periods::{Excluded, Periods};
 use super::{HeldLease, LogProgress, WriteSet, LENGTH_MAX};
 use crate::env::clock::{sleep_until, timeout_at, Instant};
 use crate::fs::cache_scope::CacheScope;
@@ -217,16 +217,22 @@ impl Table {
         // The periods lack the entries of earlier terms, and a resync applies nothing.
         let applied_term = self.known_leader.map(|(leader, _)| leader.term);
         let is_behind = applied_term != self.term || store.is_resyncing();
-        let (cache, exempt) = (self.periods).note_proposed(store.meta(), from, ops, is_behind);
+        let Excluded {
+            cache,
+            exempt,
+            may_divert,
+        } = (self.periods).note_proposed(store.meta(), from, ops, is_behind);
         self.proposed_at = Some(now);
         let mut written = BTreeMap::new();
         for (node, (write_set, _)) in &mut self.readers {
             let (mut ops, is_own) = (ops.to_vec(), from == Some(*node));
             ops.retain(|op| !is_own || !op.is_self_contained());
-            written.insert(
-                *node,
-                write_set.note_proposed(store.meta(), &ops, is_own, now),
-            );
+            let inodes = if may_divert {
+                write_set.note_unpredictable(now)
+            } else {
+                write_set.note_proposed(store.meta(), &ops, is_own, now)
+            };
+            written.insert(*node, inodes);
         }
         let all = InodeSet::all();
         for grant @ Grant { node, except, .. } in &self.grants {

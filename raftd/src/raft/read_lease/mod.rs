@@ -34,8 +34,8 @@
 //! holder delays nearly every change until then.
 //!
 //! A node's own changes do not narrow its cache part: it recalls them from its mounts itself.  Nor
-//! do they narrow its contents part if they are self-contained (fs/footprint.rs), or rename or link
-//! files.  While those are pending, the node sends a ReadIndex request for reads that they may affect.
+//! do they narrow its contents part if they are self-contained (fs/footprint.rs), renames or links.
+//! While those are pending, the node sends a ReadIndex request for reads that they may affect.
 //!
 //! A lease counts from when the node sent its request, and ends at most `OVERHANG` after the leader
 //! lease.  A new leader assumes for as long that every node has one.  A leader narrows all leases to

@@ -44,6 +44,15 @@ struct Period {
     last: u64,
 }
 
+/// What `note_proposed` has excluded from new leases.
+pub struct Excluded {
+    pub cache: CacheScope,
+    /// The node whose lease keeps `cache`: the proposer or none.
+    pub exempt: Option<NodeId>,
+    /// See `Proposed::may_divert`.  Either the move or the transaction may be an earlier proposal.
+    pub may_divert: bool,
+}
+
 impl Periods {
     /// Drops the periods whose entries are all applied.
     pub fn expire(&mut self, log: LogProgress, now: Instant) {
@@ -69,18 +78,22 @@ impl Periods {
         changed.cloned().unwrap_or_default()
     }
 
-    /// Excludes what `ops` may change from new leases.  Returns that, and the node that is exempt:
-    /// `from` or none.  `is_behind` means that entries of earlier terms may be unapplied.
+    /// Excludes what `ops` may change from new leases.  `is_behind` means that entries of earlier
+    /// terms may be unapplied.
     pub fn note_proposed(
         &mut self,
         meta: &Meta,
         mut from: Option<NodeId>,
         ops: &[&Op],
         is_behind: bool,
-    ) -> (CacheScope, Option<NodeId>) {
+    ) -> Excluded {
         let mut proposed = Proposed::new(ops);
         if proposed.is_empty() {
-            return (proposed.scope, from);
+            return Excluded {
+                cache: proposed.scope,
+                exempt: from,
+                may_divert: false,
+            };
         }
         let recent = || self.0.iter().map(|period| &period.components);
         if !proposed.transactions.is_empty() {
@@ -91,6 +104,7 @@ impl Periods {
         // excludes all names on behalf of that, also from the lease of its own node.
         if recent().any(|c| !c.followed.is_disjoint(&proposed.components.moved)) {
             (from, proposed.scope.names) = (None, InodeSet::all());
+            proposed.may_divert = true;
         }
         let (now, scope, new) = (Instant::now(), proposed.scope, proposed.components);
         let is_open = self.0.back().is_some_and(|period| now < period.end);
@@ -110,7 +124,11 @@ impl Periods {
             fill_blocks(&mut changed.access, &scope.access);
         }
         self.0.push_back(period);
-        (scope, from)
+        Excluded {
+            cache: scope,
+            exempt: from,
+            may_divert: proposed.may_divert,
+        }
     }
 }
 

@@ -45,6 +45,8 @@ pub struct Proposed<'a> {
     pub scope: CacheScope,
     pub components: Components,
     pub transactions: Vec<&'a Transaction>,
+    /// Whether a move may lead a path of a transaction to another directory than the leader finds.
+    pub may_divert: bool,
 }
 
 impl<'a> Proposed<'a> {
@@ -82,25 +84,28 @@ impl<'a> Proposed<'a> {
     /// Adds the directories of the transactions to the scope, or all if they are uncertain.
     /// `may_move` says whether an earlier proposal that `v` lacks may have moved a component.
     pub fn resolve(&mut self, v: &View<'_>, may_move: impl Fn(&u32) -> bool) {
-        let dirs = self.certain_dirs(v, may_move).unwrap_or_else(InodeSet::all);
+        let steps = self.transactions.iter().flat_map(|it| &it.steps);
+        let Components { moved, followed } = &mut self.components;
+        for path in steps.flat_map(Step::paths) {
+            let depth = path.names().count().saturating_sub(1);
+            followed.extend(path.names().take(depth).map(crc32c));
+        }
+        self.may_divert = !followed.is_disjoint(moved) || followed.iter().any(may_move);
+        let dirs = self.existing_dirs(v).filter(|_| !self.may_divert);
+        let dirs = dirs.unwrap_or_else(InodeSet::all);
         self.scope.add(&CacheScope::names(dirs));
     }
 
-    fn certain_dirs(&mut self, v: &View<'_>, may_move: impl Fn(&u32) -> bool) -> Option<InodeSet> {
-        let (mut dirs, mut followed) = (Vec::new(), BTreeSet::new());
+    /// The directories of the transactions in the state `v`; None if one is missing.
+    fn existing_dirs(&self, v: &View<'_>) -> Option<InodeSet> {
+        let mut dirs = Vec::new();
         for transaction in &self.transactions {
             for path in transaction.steps.iter().flat_map(Step::paths) {
                 locate(v, path).ok().filter(|place| place.is_last)?;
-                let depth = path.names().count().checked_sub(1)?;
-                followed.extend(path.names().take(depth).map(crc32c));
             }
             let edits = step_edits(v, transaction).ok()?;
             dirs.extend(edits.into_iter().flat_map(Edit::dirs));
         }
-        if !followed.is_disjoint(&self.components.moved) || followed.iter().any(may_move) {
-            return None;
-        }
-        self.components.followed = followed;
         Some(InodeSet::of(dirs))
     }
 }

@@ -17,7 +17,7 @@
 //! which are likely to change again.  The node's own self-contained operations are left out,
 //! and so are the directories of its own renames and links.
 //!
-//! The file that such a rename or link gives a new name enters the set, but no lease is narrowed for
+//! The inode that such a rename or link gives a new name enters the set, but no lease is narrowed for
 //! it until another node removes or moves a name, which may be that one.
 //!
 //! Inodes are collected in periods.  A closed one is dropped once APPEND_TIME_MAX has passed since
@@ -28,11 +28,17 @@
 //! there, which is in the set already.  That inode is added again when the earlier entry is
 //! applied, to a period that lasts until the later entry is applied too.  An inode that an unapplied
 //! entry creates needs no such tracking: the later operation adds all unallocated inode numbers.
+//!
+//! A directory is renamed like a file.  Only its own record has its parent, and it cannot leave its
+//! quota, so no inode beneath it changes.  Their paths do, which matters in three places:
+//! - A kernel resolves a path by one lookup for each name, which depends only on that directory.
+//! - A request that depends on a whole path passes a read barrier for all inodes (`pass_barrier`).
+//! - A transaction whose paths the rename may divert adds all inodes (proposed.rs).
 
 use crate::env::clock::Instant;
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Class, Op};
-use crate::fs::{batch, delegation, inode, revoked, Change};
+use crate::fs::{batch, delegation, inode, member, revoked, Change};
 use crate::meta::{Meta, MetaError, View};
 use std::time::Duration;
 
@@ -44,6 +50,9 @@ const RANGES_MAX: usize = 256;
 /// `rm -r` and `chmod -R` then wait for the other nodes only a few times in each block.
 const BLOCK_CHANGES: usize = 4;
 const BLOCK: u64 = 256;
+/// Before this cluster version, moving a directory adds all inodes.  An older node checks whether a
+/// file handle is inside its subtree mount after a read barrier for that inode alone.
+const NARROW_MOVES_SINCE: u16 = 19;
 
 /// The last index of the leader's log, and its applied index.
 #[derive(Clone, Copy, Default)]
@@ -165,6 +174,13 @@ impl WriteSet {
         changed
     }
 
+    /// Like `note_proposed`, for operations that may change any inode.
+    pub fn note_unpredictable(&mut self, now: Instant) -> InodeSet {
+        self.logged = Some(now);
+        self.scope = InodeSet::all();
+        InodeSet::all()
+    }
+
     /// What a node is to give up because its lease covers `changed`: the whole set, with the blocks
     /// of those inodes.
     pub fn widen(&mut self, changed: &InodeSet) -> InodeSet {
@@ -177,8 +193,7 @@ impl WriteSet {
     }
 
     /// Adds the inodes that an applied entry has renamed, linked or delegated to the set that read
-    /// leases exclude: a later entry, already logged, may reach them by their new name.  If a
-    /// directory has lost a name but still exists, it was moved, which affects all inodes.
+    /// leases exclude: a later entry, already logged, may reach them by their new name.
     pub fn note_applied(&mut self, meta: &Meta, changes: &[Change]) {
         let extends_set =
             |change: &Change| matches!(change, Change::Entry { .. } | Change::Delegated(_));
@@ -191,7 +206,7 @@ impl WriteSet {
             Err(_) => true,
         };
         self.scope.add(&self.unallocated);
-        // A directory whose entries have changed has no new name itself.
+        // A directory whose entries have changed has no new name itself, unless it has lost one.
         let parents = InodeSet::of(changes.iter().filter_map(|change| match change {
             Change::Entry { parent, .. } => Some(*parent),
             _ => None,
@@ -202,9 +217,12 @@ impl WriteSet {
                 Change::Inode { ino, .. } if !parents.contains(*ino) => {
                     self.add(&InodeSet::of([*ino]))
                 }
-                Change::Entry { lost, .. } if lost.is_some_and(has_moved) => {
+                Change::Entry { lost, .. }
+                    if !has_narrow_moves(&v) && lost.is_some_and(has_moved) =>
+                {
                     self.add(&InodeSet::all());
                 }
+                Change::Entry { lost, .. } => self.add(&InodeSet::of(*lost)),
                 _ => {}
             }
         }
@@ -251,6 +269,10 @@ fn delegated(v: &View<'_>) -> Result<InodeSet, MetaError> {
     Ok(held)
 }
 
+fn has_narrow_moves(v: &View<'_>) -> bool {
+    member::cluster_version(v).is_ok_and(|version| version >= NARROW_MOVES_SINCE)
+}
+
 /// The inodes that leases must give up before `op` is logged, apart from new inodes.  None
 /// for locks and housekeeping, and for a batch under a write delegation, whose inodes no lease
 /// covers.  All inodes for any other operation that reads must observe.
@@ -259,7 +281,8 @@ fn may_change(v: &View<'_>, op: &Op) -> Option<InodeSet> {
         Class::Acknowledged(_) => None,
         Class::Locking(ino) => ino.map(|ino| InodeSet::of([ino])),
         Class::Delegate(Some(scope)) if scope.ranges() <= RANGES_MAX => Some(scope.clone()),
-        _ if op.is_mutation() => Some(or_all(InodeSet::touched(v, op))),
-        _ => op.is_visible().then(InodeSet::all),
+        _ if !op.is_mutation() => op.is_visible().then(InodeSet::all),
+        _ if has_narrow_moves(v) => Some(or_all(InodeSet::touched_directly(v, op))),
+        _ => Some(or_all(InodeSet::touched(v, op))),
     }
 }

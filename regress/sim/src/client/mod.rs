@@ -123,7 +123,7 @@ impl Client {
         let mut control = Control::send(host, &CtlReq::AttachFiles, Some(theirs))?;
         loop {
             match control.receive(timeout) {
-                Ok(Some(CtlRep::Mount(_))) => {}
+                Ok(Some(CtlRep::Mount(_) | CtlRep::MountRoot(..))) => {}
                 Ok(Some(CtlRep::End)) => break,
                 _ => return Err(Error::NotExecuted),
             }

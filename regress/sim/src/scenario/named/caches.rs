@@ -85,9 +85,19 @@ pub fn add_mount_with_timeout(
     id: u32,
     timeout: Duration,
 ) -> Arc<Client> {
+    add_edited_mount(cluster, host, id, |mount| mount.timeout = timeout)
+}
+
+pub fn add_edited_mount(
+    cluster: &Cluster,
+    host: usize,
+    id: u32,
+    edit: impl FnOnce(&mut Mount),
+) -> Arc<Client> {
     let node = cluster.node(host);
     let mut mount = Mount::new(MountId(id), format!("/mnt{id}").into());
-    (mount.ahead, mount.timeout) = (false, timeout);
+    mount.ahead = false;
+    edit(&mut mount);
     node.host.edit_conf(|conf| conf.mounts.push(mount.clone()));
     cluster.retry("reload", || node.command(CtlReq::Reload));
     let client = Client::new(&node.host, mount, node.host.mount_key(MountId(id)));

@@ -61,6 +61,8 @@ pub fn all() -> Vec<Scenario> {
         caches::SCENARIOS,
         cached_paths::SCENARIOS,
         read_leases::SCENARIOS,
+        read_leases::moves::SCENARIOS,
+        read_leases::pages::SCENARIOS,
         clocks::SCENARIOS,
         group_commit::SCENARIOS,
         early_commit::SCENARIOS,

@@ -15,6 +15,9 @@
 //! Scripted tests of read leases: the round trips that a follower's system calls take, and what a
 //! distant holder reads during faults.
 
+pub mod moves;
+pub mod pages;
+
 use super::caches::add_mount;
 use super::mounts::call_mount;
 use super::test_file::await_that;
@@ -97,6 +100,14 @@ fn open(ino: InodeNo, looked_up: LookedUp) -> FsOp {
     }
 }
 
+/// The request of open_by_handle_at(2).
+fn open_handle(ino: InodeNo) -> FsOp {
+    FsOp::Lookup {
+        parent: ino,
+        name: ".".into(),
+    }
+}
+
 fn chmod(ino: InodeNo) -> FsOp {
     let set = SetAttr {
         mode: Some(0o600),
@@ -111,13 +122,17 @@ fn chmod(ino: InodeNo) -> FsOp {
 }
 
 fn rename(dir: InodeNo, from: &str, to: &str) -> FsOp {
+    rename_between((dir, from), (dir, to), false)
+}
+
+fn rename_between(from: (InodeNo, &str), to: (InodeNo, &str), exchange: bool) -> FsOp {
     FsOp::Rename {
-        parent: dir,
-        name: from.into(),
-        new_parent: dir,
-        new_name: to.into(),
+        parent: from.0,
+        name: from.1.into(),
+        new_parent: to.0,
+        new_name: to.1.into(),
         no_replace: false,
-        exchange: false,
+        exchange,
         whiteout: false,
     }
 }
@@ -170,12 +185,33 @@ impl Test {
             .unwrap()
     }
 
+    /// The inode that `op` creates.
+    fn make(&self, host: usize, op: FsOp) -> InodeNo {
+        attr_of(self.call(host, op).expect("create")).ino
+    }
+
+    /// Like `make` on the leader, and then lets every mount use the inode.
+    fn make_known(&self, op: FsOp) -> InodeNo {
+        let ino = self.make(self.cluster.leader(), op);
+        for host in HOSTS {
+            self.call(host, open_handle(ino)).expect("handle");
+        }
+        ino
+    }
+
     fn add_file(&self, host: usize, name: &str) -> InodeNo {
-        attr_of(
-            self.call(host, create(self.dir, name.into()))
-                .expect("create"),
-        )
-        .ino
+        self.make(host, create(self.dir, name.into()))
+    }
+
+    /// Uses up the current block of inode numbers.  The leader excludes a busy block as a whole.
+    fn skip_block(&self) {
+        const BLOCK: u64 = 256;
+        let leader = self.cluster.leader();
+        let mut last = 0;
+        while last % BLOCK != BLOCK - 1 {
+            let name = format!("filler{:?}", now());
+            last = self.add_file(leader, &name).0;
+        }
     }
 
     /// Looks up each name in the path of `name`.
