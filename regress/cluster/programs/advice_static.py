@@ -20,7 +20,16 @@ import os
 
 from advice import STORED, advice, empty, fill, healthy, refusal, remedy
 from files import attempt, does
-from machines import PORT, address, configure, log, needs_namespaces, peers, renew, token
+from machines import (
+    PORT,
+    address,
+    configure,
+    log,
+    needs_namespaces,
+    peers,
+    renew,
+    token,
+)
 from nodes import CLUSTER, eventually, put, same
 from restarts import ctl, edit_conf, logged
 
