@@ -35,10 +35,12 @@ use crate::fs::DataOp;
 use crate::util::{invalid, Mutex};
 use bytes::Bytes;
 use common::ctl::member::APPLY_STOPPED;
+use common::fs::BLOCK;
 use common::log::reason;
 use common::{fatal, log_info, log_warn};
 use std::cell::Cell;
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -54,11 +56,13 @@ const SEGMENTS_MAX: u32 = 16;
 pub(super) fn start(store: &Arc<Store>) {
     let (weak, runtime) = (Arc::downgrade(store), Handle::current());
     let replay_checksums = Arc::<Mutex<ReplayChecksums>>::default();
+    let waited_upto = Arc::<AtomicU64>::default();
     let start = move || {
         let (store, replay_checksums) = (weak.upgrade(), replay_checksums.clone());
         let worker = store.map(|store| Worker {
             store,
             replay_checksums,
+            waited_upto: waited_upto.clone(),
             last_read: None,
         });
         let _inside = runtime.enter();
@@ -77,6 +81,8 @@ pub(super) fn lost_payload(store: &Store, index: u64, e: io::Error) -> ! {
 struct Worker {
     store: Arc<Store>,
     replay_checksums: Arc<Mutex<ReplayChecksums>>,
+    /// The last entry of the log when a preallocation last waited for space in vain.
+    waited_upto: Arc<AtomicU64>,
     /// The operations of the entry that was last looked up in the log.
     last_read: Option<(u64, Vec<Step>)>,
 }
@@ -113,10 +119,16 @@ impl Worker {
                 && self.shrink_log(index, has_failed, claim_log)
                 && turns.next().is_some()
         };
-        // A preallocation that does not fit is skipped rather than retried.
-        if job.backlog().preallocated > 0 && store.is_overdrawn() {
+        // A preallocation that does not fit is skipped rather than retried.  One wait in vain counts
+        // for all that are in the log, or each would delay apply by `SHRINK_MAX`.
+        if self.cannot_preallocate(job) {
             self.free_unneeded_data(at, job);
-            while store.is_overdrawn() && shrink_log(false) {}
+            while index > self.waited_upto.load(Ordering::Relaxed) && self.cannot_preallocate(job) {
+                if !shrink_log(false) {
+                    let last = store.log.last().map_or(index, |id| id.index.max(index));
+                    self.waited_upto.store(last, Ordering::Relaxed);
+                }
+            }
             claim.take();
         }
         loop {
@@ -139,6 +151,21 @@ impl Worker {
             log_info!("apply resumed at entry {index}");
         }
         true
+    }
+
+    /// Whether the job is a preallocation that lacks space itself.  The backlog alone does not show
+    /// that: in a replay it includes blocks that the files already have.
+    fn cannot_preallocate(&self, job: &Job) -> bool {
+        let DataOp::Reserve { ino, blocks, .. } = job.op else {
+            return false;
+        };
+        if job.allocates == 0 || !self.store.is_overdrawn() {
+            return false;
+        }
+        let data = &self.store.data;
+        let allocated = data.allocated(ino).unwrap_or(0);
+        let missing = blocks.saturating_mul(BLOCK).saturating_sub(allocated);
+        data.free_space().is_ok_and(|free| free < missing)
     }
 
     fn payload(&mut self, job: &Job) -> io::Result<Bytes> {
