@@ -16,17 +16,20 @@
 //!
 //! A file is kept if its data version is unchanged and no earlier attempt has changed it.  For the
 //! others, this node sends the hashes of its blocks, and the peer returns only those that differ.
+//! Such a file gets the space that it is charged for, also beyond its end, and no more: a surplus
+//! would count as the space of other programs (space/pressure.rs).
 
 use super::source::{self, EXTENTS_MAX, FETCH_BYTES_MAX};
 use super::{request, RETRY};
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::block_in_place;
 use crate::env::tuning::Tunable;
-use crate::fs::extent::{self, Bitmap, EXTENT_BLOCKS, EXTENT_BYTES};
+use crate::fs::extent::{self, Bitmap, SearchResult, EXTENT_BLOCKS, EXTENT_BYTES};
 use crate::fs::file;
+use crate::fs::inode::Inode;
 use crate::fs::snapshot::COPY_BIT;
 use crate::fs::superblock;
-use crate::meta::{Meta, MetaError};
+use crate::meta::{Meta, MetaError, View};
 use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch, PeerMsg};
 use crate::raft::Consensus;
 use crate::store::checksum::in_record;
@@ -43,6 +46,7 @@ use common::{fatal, log_warn, log_warnx};
 use futures_util::stream::FuturesOrdered;
 use futures_util::StreamExt;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use std::{fmt, io};
@@ -140,6 +144,29 @@ struct RequestedExtent {
     blocks: u64,
     /// The blocks of the extent that the metadata count as allocated.
     bitmap: Bitmap,
+}
+
+impl RequestedExtent {
+    /// The peer's `states`, with `Zeros` for uncharged blocks that are zero on both nodes.  The local
+    /// file may still have space for them.
+    fn with_holes(&self, states: &[Block]) -> Vec<Block> {
+        let hash_of_zeros = |len: u64| source::block_hash(&vec![0; len as usize]);
+        let full = hash_of_zeros(BLOCK);
+        let is_zero = |at: u64| {
+            let rest = u64::from(self.extent.len).saturating_sub(at * BLOCK);
+            let zeros = if rest < BLOCK {
+                hash_of_zeros(rest)
+            } else {
+                full
+            };
+            self.extent.sums.get(at as usize) == Some(&zeros)
+        };
+        let state = |(at, state): (u64, &Block)| match state {
+            Block::Same if is_zero(at) && !self.bitmap.has(at) => Block::Zeros,
+            other => *other,
+        };
+        (0..).zip(states).map(state).collect()
+    }
 }
 
 /// The transfer of file data for the metadata in `new`.
@@ -285,9 +312,11 @@ impl<'a> DataTransfer<'a> {
             data.remove_new_copy(dir)?;
             for ino in data.inodes(dir)? {
                 let ino = ino?;
-                let size = file::size(&self.new.read(), ino).map_err(io::Error::other)?;
-                match size {
-                    Some(size) => data.shorten(ino, size)?,
+                let inode = file::get(&self.new.read(), ino).map_err(io::Error::other)?;
+                let is_current = |new| self.is_current(&self.store.meta().read(), ino, new);
+                match &inode {
+                    Some(inode) if is_current(inode) => data.shorten(ino, inode.size())?,
+                    Some(inode) => data.free_tail(ino, inode.size())?,
                     // This node has overwritten its source, which an empty file tells the replay.
                     _ if ino >= next_copy => data.truncate(ino, 0)?,
                     _ => self.dead.extend(data.forget(ino)),
@@ -300,6 +329,17 @@ impl<'a> DataTransfer<'a> {
         }
         self.sync();
         Ok(())
+    }
+
+    /// Whether the backing file already has the data of the `new` inode.  It does not if the inode
+    /// in the `old` metadata is unreadable.
+    fn is_current(&self, old: &View<'_>, ino: InodeNo, new: &Inode) -> bool {
+        let is_same =
+            |was: Inode| was.data_version == new.data_version && was.contents == new.contents;
+        // An earlier attempt's `free_space` removes and shortens files without a record.
+        file::get(old, ino).is_ok_and(|was| was.is_some_and(is_same))
+            && self.store.data().file_size(ino).ok().flatten() >= Some(new.size())
+            && !self.history.has_changed(ino)
     }
 
     /// Collects the next request's extents of outdated files, with the hashes of the local blocks,
@@ -315,6 +355,7 @@ impl<'a> DataTransfer<'a> {
             let extent = extent.filter(|(n, _)| n.saturating_mul(EXTENT_BYTES) < file.size);
             let Some((extent, bitmap)) = extent else {
                 self.punch_hole(&file, file.size)?;
+                self.reserve_tail(&file)?;
                 self.progress.files.fetch_add(1, Relaxed);
                 continue;
             };
@@ -378,17 +419,7 @@ impl<'a> DataTransfer<'a> {
         let (mut files, mut blocks_same, mut same) = (page.others, 0, Vec::new());
         for (ino, inode) in page.files {
             let (size, blocks) = (inode.size(), inode.contents_blocks());
-            // If the old inode is unreadable, the file counts as stale.
-            let (had_file, is_same) = match file::get(&old, ino) {
-                Ok(Some(was)) => {
-                    let has_version = was.data_version == inode.data_version;
-                    (true, has_version && was.contents == inode.contents)
-                }
-                other => (other.is_err(), false),
-            };
-            // An earlier attempt's `free_space` removes and shortens files without a record.
-            let len = self.store.data().file_size(ino).ok().flatten();
-            if is_same && len >= Some(size) && !self.history.has_changed(ino) {
+            if self.is_current(&old, ino, &inode) {
                 files += 1;
                 blocks_same += blocks;
                 same.push(ino);
@@ -398,8 +429,8 @@ impl<'a> DataTransfer<'a> {
                 ino,
                 size,
                 blocks,
-                exists: len.is_some(),
-                had_file,
+                exists: matches!(self.store.data().file_size(ino), Ok(Some(_))),
+                had_file: !matches!(file::get(&old, ino), Ok(None)),
                 is_begun: false,
                 extent: 0,
                 done: 0,
@@ -444,11 +475,42 @@ impl<'a> DataTransfer<'a> {
 
     /// Zeroes the hole in an old backing file from the last requested extent to byte `upto`.
     fn punch_hole(&self, file: &StaleFile, upto: u64) -> io::Result<()> {
-        let data = self.store.data();
-        match file.exists && upto > file.done {
-            true => data.zero(file.ino, file.done, upto - file.done),
-            false => Ok(()),
+        if file.exists && upto > file.done {
+            self.free_blocks(file.ino, file.done, upto - file.done)?;
         }
+        Ok(())
+    }
+
+    /// Zeroes and frees a range of blocks, of which the last may be partial at the end of the file.
+    fn free_blocks(&self, ino: InodeNo, offset: u64, len: u64) -> io::Result<()> {
+        self.store
+            .data()
+            .zero(ino, offset, len.next_multiple_of(BLOCK))
+    }
+
+    /// Preallocates the blocks that the file is charged for beyond its end.
+    fn reserve_tail(&self, file: &StaleFile) -> io::Result<()> {
+        let mut from = file.size.div_ceil(BLOCK);
+        while let Some(run) = self.next_run(file.ino, from).map_err(io::Error::other)? {
+            let len = (run.end - run.start) * BLOCK;
+            self.store
+                .data()
+                .reserve(file.ino, run.start * BLOCK, len, file.blocks)?;
+            from = run.end;
+        }
+        Ok(())
+    }
+
+    /// The first run of charged blocks at or after block `from`.
+    fn next_run(&self, ino: InodeNo, from: u64) -> Result<Option<Range<u64>>, MetaError> {
+        let view = self.new.read();
+        let SearchResult::Found(start) = extent::find_data(&view, ino, from, usize::MAX)? else {
+            return Ok(None);
+        };
+        Ok(match extent::find_hole(&view, ino, start, usize::MAX)? {
+            SearchResult::Found(end) | SearchResult::Paused(end) => Some(start..end),
+            SearchResult::NotFound => None,
+        })
     }
 
     /// Writes a peer's reply, syncing at intervals.  Blocks that were not sent still get space.
@@ -459,7 +521,7 @@ impl<'a> DataTransfer<'a> {
         }
         self.upto = self.upto.max(blocks.upto);
         for (requested, states) in requested.iter().zip(&blocks.states) {
-            self.store_extent(requested, states, &mut bytes)?;
+            self.store_extent(requested, &requested.with_holes(states), &mut bytes)?;
             if states.iter().any(|state| *state != Block::Included) {
                 self.reserve(requested)?;
             }
@@ -512,7 +574,7 @@ impl<'a> DataTransfer<'a> {
                 }
                 Block::Zeros => {
                     if requested.exists {
-                        data.zero(ino, offset, run)?;
+                        self.free_blocks(ino, offset, run)?;
                     }
                     checksums.resize(next as usize, block_checksum(&[]));
                 }

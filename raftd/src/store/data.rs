@@ -282,6 +282,11 @@ impl Data {
         }
     }
 
+    /// Like `shorten`, but also frees the space that is preallocated beyond the end of the file.
+    pub fn free_tail(&self, ino: InodeNo, size: u64) -> io::Result<()> {
+        self.truncate(ino, fs::metadata(self.path(ino))?.len().min(size))
+    }
+
     /// Zeroes a range, as far as it lies within the file, by punching a hole if possible.
     pub fn zero(&self, ino: InodeNo, offset: u64, len: u64) -> io::Result<()> {
         let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);

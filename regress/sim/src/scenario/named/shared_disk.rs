@@ -12,30 +12,36 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Scripted tests of small disks that other programs use too.
+//! Scripted tests of preallocation on small disks, and of disks that other programs use too.
 
-use super::test_file::{await_that, call, TestFile};
+use super::test_file::{await_that, call, schedule_resync, TestFile};
 use super::Scenario;
 use crate::client::Error;
 use crate::digests;
 use crate::host::WRITE_MAX;
 use crate::intercept::Space;
-use crate::kernel::disk;
+use crate::kernel::disk::{self, FileSet};
 use crate::scenario::cluster::Cluster;
-use crate::scenario::fault::Fault::Down;
+use crate::scenario::fault::Fault::{Down, SlowFiles};
 use crate::scenario::fault::Outage::{Kill, PowerLoss, Stop};
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
-use common::fs::{Fallocate, FallocateMode, FsError, InodeNo, KillPriv, BLOCK};
+use common::fs::{Fallocate, FallocateMode, FsError, InodeNo, KillPriv, SetAttr, BLOCK};
 use common::msg::FsOp;
-use raftd::env::tuning::scaled;
+use raftd::env::tuning::{orders_allocation, scaled};
 use raftd::fs::capacity::has_disk_pressure;
+use raftd::fs::extent::EXTENT_BYTES;
+use raftd::fs::superblock;
 use raftd::store::reserves::{self, Use, PRESSURE_ENDS};
+use std::ops::Range;
 use std::thread::sleep;
 
 pub const SCENARIOS: &[Scenario] = scenarios![
     preallocation_on_shared_disk,
     preallocation_in_punched_file,
+    replay_of_preallocations,
+    replay_of_released_preallocations,
+    preallocation_across_resync,
     pressure_during_removals,
     pressure_during_large_removals,
     pressure_after_power_loss,
@@ -57,11 +63,22 @@ fn least_free() -> u64 {
 }
 
 fn fallocate(cluster: &Cluster, ino: InodeNo, how: FallocateMode, offset: u64, len: u64) {
+    let keep_size = how == FallocateMode::Punch || crate::random::chance(0.5);
+    fallocate_with(cluster, ino, how, offset..offset + len, keep_size);
+}
+
+fn fallocate_with(
+    cluster: &Cluster,
+    ino: InodeNo,
+    how: FallocateMode,
+    bytes: Range<u64>,
+    keep_size: bool,
+) {
     let what = Fallocate {
         how,
-        offset,
-        len,
-        keep_size: how == FallocateMode::Punch || crate::random::chance(0.5),
+        offset: bytes.start,
+        len: bytes.end - bytes.start,
+        keep_size,
         kill_priv: KillPriv::No,
     };
     call(cluster, 1, FsOp::Fallocate { ino, what }, Vec::new()).expect("fallocate");
@@ -78,6 +95,20 @@ fn write_range(cluster: &Cluster, file: &TestFile, from: u64, to: u64) {
         let write = || file.write_max(offset).map_err(|e| format!("{e:?}"));
         cluster.retry("write", write);
     }
+}
+
+fn truncate(cluster: &Cluster, ino: InodeNo, size: u64) {
+    let set = SetAttr {
+        size: Some(size),
+        ..SetAttr::default()
+    };
+    let op = FsOp::Setattr {
+        ino,
+        set,
+        early: false,
+        owner: None,
+    };
+    call(cluster, 1, op, Vec::new()).expect("truncate");
 }
 
 fn unlink(cluster: &Cluster, name: &str) {
@@ -119,6 +150,97 @@ fn preallocation_in_punched_file() {
     write_range(&cluster, &file, len, 2 * len);
     cluster.nodes().iter().for_each(|n| cluster.check_apply(n));
     (1..=3).for_each(|host| disk::set_free(host, None));
+    cluster.finish();
+}
+
+/// A replay does not wait for the space of preallocations that the files already have.
+fn replay_of_preallocations() {
+    replay_preallocations(|_, _, _| {});
+}
+
+/// Nor does each of them wait if another file has since taken that space.
+fn replay_of_released_preallocations() {
+    replay_preallocations(|cluster, ino, len| {
+        truncate(cluster, ino, 0);
+        preallocated(cluster, "other", len);
+    });
+}
+
+/// Preallocates most of the file system in steps, calls `then` with that file and the length, and
+/// kills host 3.
+fn replay_preallocations(then: fn(&Cluster, InodeNo, u64)) {
+    const STEPS: u64 = 40;
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let file = TestFile::create(&cluster, "file");
+    let size = disk::size(3);
+    for host in [1, 2] {
+        let bytes = 10 * size.bytes;
+        disk::set_size(host, Space { bytes, ..size });
+    }
+    // Await a checkpoint, because a replay of the file's creation would empty it.
+    sleep(secs(40));
+    let totals = superblock::load(&digests::store(1).meta().read()).unwrap();
+    let free = totals.capacity.unwrap().bytes - totals.disk_blocks() * BLOCK;
+    let step = (free - scaled(PRESSURE_ENDS) / 2) / STEPS;
+    for n in 0..STEPS {
+        // A replayed change of the size would free the later steps.
+        let bytes = n * step..(n + 1) * step;
+        fallocate_with(&cluster, file.ino, FallocateMode::Reserve, bytes, true);
+    }
+    then(&cluster, file.ino, STEPS * step);
+    sleep(ms(300));
+    // The replay must queue its jobs faster than they run.
+    let slow = cluster.inject(SlowFiles(3, FileSet(u64::MAX), ms(200)));
+    cluster.heal(cluster.inject(Down(3, Kill)));
+    sleep(secs(1));
+    cluster.heal(slow);
+    cluster.expect_liveness();
+    cluster.finish();
+}
+
+/// After a resync, the files have the space that they are charged for, also beyond their ends.
+/// Any more would look like the space of other programs.
+fn preallocation_across_resync() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let reserve = |ino, bytes, keep_size| {
+        fallocate_with(&cluster, ino, FallocateMode::Reserve, bytes, keep_size)
+    };
+    let files = ["reserved", "grown", "sparse", "kept"]
+        .map(|name| TestFile::create_unwritten(&cluster, name));
+    let [reserved, grown, sparse, kept] = &files;
+    reserve(grown.ino, 0..16 * BLOCK, true);
+    reserve(sparse.ino, 0..8 * BLOCK, false);
+    reserve(kept.ino, 0..4 * BLOCK, true);
+    sleep(secs(3));
+
+    let outage = cluster.inject(Down(3, Stop));
+    reserve(reserved.ino, 0..4 * BLOCK, true);
+    reserve(reserved.ino, EXTENT_BYTES..EXTENT_BYTES + 4 * BLOCK, true);
+    for file in [grown, sparse] {
+        truncate(&cluster, file.ino, 0);
+        file.write_bytes(1, 0, vec![1; BLOCK as usize])
+            .expect("write");
+    }
+    truncate(&cluster, sparse.ino, 4 * BLOCK + 1);
+    schedule_resync(3);
+    cluster.heal(outage);
+    cluster.retry("resync", || {
+        let is_current = cluster.node(3).is_current();
+        is_current.then_some(()).ok_or("host 3 is behind".into())
+    });
+
+    // FFS can neither preallocate nor punch.
+    for file in files.iter().filter(|_| orders_allocation()) {
+        let blocks = |host| {
+            let path = file.path(host, "");
+            disk::usage(host, "data")
+                .into_iter()
+                .find(|it| path.ends_with(&it.0))
+        };
+        if blocks(3) != blocks(1) {
+            fail!("space: host 3 has {:?}, host 1 {:?}", blocks(3), blocks(1));
+        }
+    }
     cluster.finish();
 }
 
