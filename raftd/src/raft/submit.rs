@@ -141,7 +141,7 @@ async fn await_lease(raft: &Raft) -> bool {
 }
 
 /// The time since a quorum last acknowledged this node; None unless it is the leader.
-fn lease_age(raft: &Raft) -> Option<Duration> {
+pub fn lease_age(raft: &Raft) -> Option<Duration> {
     let m = raft.metrics();
     let m = m.borrow_watched();
     match m.membership_config.voter_ids().count() {

@@ -27,9 +27,10 @@
 //! ask for renewals, but can use none.  The leader ignores them, which leads to the expiry: after
 //! STALLED_HOLDER_MAX if another node waits for its delegation, and after its lease if it has locks.
 //!
-//! Renewals are not logged, so a new leader, or one that was stalled, first gives every node a full
-//! lease.  Until a decision in this table is applied, the leader answers no ReadIndex request of
-//! that node: the answer would renew a lease without showing the node what it has lost.
+//! Renewals are not logged, so a new leader first gives every node a full lease.  So does one that
+//! was stalled or without a quorum.  Until a decision in this table is applied, the leader answers
+//! no ReadIndex request of that node: the answer would renew a lease without showing the node what
+//! it has lost.
 
 use super::lease::{now, DELEGATION_LEASE, PROBE_GAP};
 use crate::env::clock::tick;
@@ -40,7 +41,7 @@ use crate::meta::{Meta, MetaResult};
 use crate::peer::{PeerView, Peers, PING_INTERVAL};
 use crate::raft::config::Raft;
 use crate::raft::leader_lease::Leases;
-use crate::raft::submit::submit_ops;
+use crate::raft::submit::{lease_age, submit_ops};
 use crate::store::Store;
 use crate::util::Mutex;
 use common::conf::LOCK_LEASE_MIN;
@@ -65,7 +66,7 @@ const UNWANTED_MAX: Duration = Duration::from_secs(30);
 const SLACK: Duration = Duration::from_secs(1);
 /// How often the leader checks the leases.
 const TICK: Duration = Duration::from_millis(500);
-/// After a longer gap between two checks the leader was stalled, and may have missed renewals.
+/// After a longer time without a check or without a quorum, the leader may have missed renewals.
 const STALLED: Duration = Duration::from_secs(3);
 /// A decision that is not applied after this long is proposed again.
 const EXPIRE_AGAIN: Duration = Duration::from_secs(5);
@@ -173,6 +174,12 @@ impl Renewals {
         }
     }
 
+    /// Counts silence only from `now` on.  Earlier decisions stay, because they may still commit.
+    fn restart_leases(&mut self, now: Duration) {
+        self.behind.clear();
+        self.leads = self.leads.map(|(term, _)| (term, now));
+    }
+
     /// Whether to propose now to release the session's locks: its node has been silent, after
     /// `since`, for its lease plus a margin.  The decision is recorded and final, and is proposed
     /// again until it is applied.
@@ -275,6 +282,11 @@ pub async fn expire(raft: Raft, leases: Arc<Leases>, liveness: Arc<Liveness>) {
     let (dead_after, applied) = (dead_after(), |node| peers.applied(node));
     loop {
         tick(TICK).await;
+        // A leader that is cut off keeps its role.  Its decisions are final, so they would take
+        // effect after the outage, against nodes that are back.
+        if lease_age(&raft).is_none_or(|age| age > STALLED) {
+            liveness.table.lock().restart_leases(now());
+        }
         for (node, session) in expired_locks(meta, me, leader_term(&raft), &liveness) {
             // Older data starts at a cluster version that lacks `LapseLease` (cluster/version.rs).
             if !peers.me.may_propose() {

@@ -200,7 +200,9 @@ def outage(name, meanwhile):
 
 
 def no_links():
-    """No leader lets the lease lapse, so the node gets a new one before its waits are cancelled."""
+    """No lease lapses without a quorum, even if the leader stays.  So the rivals keep their locks,
+    and node 1 gets a new lease before its waits are cancelled."""
+    restarts.make_leader(3)
     names = [f"alone.{n}" for n in range(10)]
     waiters = [Caller(name) for name in names]
     rivals = [Locker(f"{B}/{name}/file") for name in names]
@@ -219,6 +221,7 @@ def no_links():
     # The mount of node 2 does not wait for its quorum.
     eventually(lambda: attempt(2, "health").returncode == 0)
     for waiter, rival in zip(waiters, rivals):
+        check(waiter.is_silent(), "the wait for a lock has ended")
         rival.must("close")
         same(waiter.answer(), "ok")
     end_all()

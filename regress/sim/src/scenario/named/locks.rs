@@ -35,6 +35,7 @@ use std::thread::sleep;
 pub const SCENARIOS: &[Scenario] = scenarios![
     only_wanted_locks_are_lost,
     locks_outlast_an_outage_of_all_nodes,
+    a_leader_without_a_quorum_expires_nothing,
 ];
 
 pub const OWNER: u64 = 1;
@@ -136,6 +137,30 @@ fn locks_outlast_an_outage_of_all_nodes() {
         if !holder.holds_lock(ino, OWNER) || !is_locked(&rival, ino) {
             fail!("lock: inode {ino}: lost although nobody wanted it");
         }
+        holder.unlock(ino, OWNER);
+    }
+    cluster.finish();
+}
+
+/// All links are down for longer than the lease, or even than it takes to presume a node dead.
+fn a_leader_without_a_quorum_expires_nothing() {
+    std::env::set_var("DFSD_DEAD_AFTER", "30");
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let (_, [holder, rival], files) = lock_files(&cluster);
+    for host in 1..=3 {
+        cluster.inject(Cut(around(host)));
+    }
+    sleep(secs(*pick(&[20, 45])));
+    cluster.heal_all();
+    await_that("lease", || rival.has_lease());
+    for _ in 0..10 {
+        if !files.iter().all(|ino| is_locked(&rival, *ino)) {
+            fail!("lock: lost although its holder came back with the quorum");
+        }
+        sleep(secs(1));
+    }
+    await_that("lease", || holder.has_lease());
+    for ino in files {
         holder.unlock(ino, OWNER);
     }
     cluster.finish();
