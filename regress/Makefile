@@ -73,6 +73,7 @@ thorough: setup before
 	TRANSACTIONS=10000 LIMIT=300 sh cluster/python cluster/programs/sqliteload.py
 	RTT=20 URING=yes setpriv --bounding-set -sys_ptrace sh cluster/paths.sh
 	DELAYS="0 20" URING=yes setpriv --bounding-set -sys_ptrace sh cluster/conform.sh
+	DELAYS="0 30" sh cluster/python cluster/programs/conformupgrade.py
 	FILES=300000 sh cluster/away.sh
 	ROUNDS=50 SEED=$$(date +%s) sh cluster/joinkills.sh
 	ROUNDS=50 SEED=$$(date +%s) sh cluster/majority.sh
