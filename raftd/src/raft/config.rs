@@ -66,7 +66,8 @@ pub fn config(cluster: &str) -> Config {
         // cluster/health.rs enables elections once it knows that the log was not rolled back.
         enable_elect: false,
         // A restarted leader would stand at once, despite that and without a pre-vote, while its
-        // read leases may still be valid.
+        // read leases may still be valid.  It would also resume its term without a record of its
+        // offers (early_commit.rs).
         enable_leader_restore: Some(false),
         // Followers write an entry in parallel with the leader.
         broadcast_submitted_on_append: Some(true),

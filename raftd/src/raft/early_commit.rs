@@ -29,31 +29,36 @@
 //! own openraft for the reply that it sends to the leader, and draws the conclusion that the leader
 //! would draw.  So no entry is committed that Raft would not commit.  A lost offer only costs time.
 //!
-//! - **Elections.**  Each later leader needs the vote of one of the two nodes.  The leader had E
-//!   before it left T, and the follower has accepted E in T, so neither votes for a log without E.
-//!   The follower checks its term after the offer has arrived.  That E is in its log is not enough:
-//!   a later leader can have copied E there without committing it (figure 8 of the Raft paper).
-//! - **Truncation.**  If E is replaced on the leader before the offer, a later leader has won the
-//!   follower's vote, and that check fails.
+//! - **Elections.**  Each later leader needs the vote of one of the two nodes.  Both have flushed E
+//!   in T, so neither votes for a log without E.  The follower checks its term after the offer has
+//!   arrived.  That E is in its log is not enough: a later leader can have copied E there without
+//!   committing it (figure 8 of the Raft paper).
+//! - **Truncation.**  Only a later leader without E can replace E on the old leader.  The old leader
+//!   gives that one no vote, so the follower has voted for it, and its check of the term fails.
 //! - **Membership.**  The two nodes must be a majority of each set of voters in the newest
-//!   membership of the leader's log, as for any commit.  A newer one follows E in the log, so a
-//!   candidate that has it has E too.  Thus only clusters of at most three voters have offers.
+//!   membership of the leader's log, as for any commit.  Thus only clusters of at most three voters
+//!   have offers.  A membership that is logged later follows E, so a candidate with it has E too.
 //! - **A learner** is in no set of voters and adds nothing.  **A witness** has the whole log and
 //!   counts like any voter.
-//! - **A node that has lost its log** rejoins, or is found to be rolled back, before it votes again
-//!   (vote_guard.rs).  The same two disks have E as after an ordinary commit.
+//! - **A node that has lost its log** rejoins (vote_guard.rs), or is found to be rolled back
+//!   (peer/rollback.rs), before it votes again.  The same two disks have E as after any commit.
 //! - **Leadership transfer** skips the wait for the leader lease, but not the election.
 //! - **Read barriers.**  The follower can acknowledge E before the leader knows of the commit.  So
 //!   the leader gives out no read index until its commit has passed its last offer.  The offer
 //!   itself is no read index, because E may never be committed.  A new leader first commits an entry
-//!   of its own term, which passes all earlier offers.
+//!   of its own term, which passes all earlier offers.  That includes a restarted leader, which has
+//!   forgotten its offers: it must win a new term (config.rs).
 //! - **Read leases** do not wait for offers.  They exclude what E changes from before it is logged
-//!   until the leader has applied it.  The proposer's own lease does not, but the proposer asks for
-//!   a read index while E is pending, and after a restart before it serves.
+//!   until the leader has applied it.  The proposer's own lease may cover E, but the proposer asks
+//!   for a read index while E is pending, and after a restart before it serves.
+//!
+//! The price is that read barriers wait for the commit of an offer.  If the third voter is down and
+//! the follower's disk stalls, they stop together with the writes.
 
-use super::config::{Raft, LEASE};
+use super::config::Raft;
 use super::inbound::check_leader;
 use super::leader_lease::Leases;
+use super::submit::may_write;
 use crate::env::clock::timeout;
 use crate::peer::wire::{self, PeerMsg};
 use crate::peer::Peers;
@@ -80,6 +85,8 @@ const GAIN_MIN: Duration = Duration::from_millis(1);
 const BACKLOG_MAX: usize = 256 << 10;
 /// An early commit is abandoned after this time.
 const ATTEMPT_MAX: Duration = Duration::from_secs(2);
+/// A read index waits this long for the commit of an offer, and is then requested again.
+pub const COMMIT_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// A node's state in both roles.
 #[derive(Default)]
@@ -100,7 +107,9 @@ fn is_distant(peers: &Peers, peer: NodeId) -> bool {
 pub async fn offer(raft: &Raft, leases: &Leases, follower: NodeId) -> Option<PeerMsg> {
     let me = &leases.peers.me;
     let log = me.store.log();
-    if !is_distant(&leases.peers, follower) || log.has_more_uncommitted_than(BACKLOG_MAX) {
+    // An offer postpones the follower's election like a heartbeat.  So a leader that has lost its
+    // quorum makes none, or it could keep a follower that it cannot connect to from replacing it.
+    if !is_distant(&leases.peers, follower) || !may_write(raft) {
         return None;
     }
     let pair = BTreeSet::from([me.node, follower]);
@@ -110,6 +119,9 @@ pub async fn offer(raft: &Raft, leases: &Leases, follower: NodeId) -> Option<Pee
         .await
         .ok()?
         .ok()?;
+    if log.has_more_uncommitted_than(BACKLOG_MAX) {
+        return None;
+    }
     {
         let mut offered = leases.early_commits.offered.lock();
         *offered = offered.max(Some(last));
@@ -142,13 +154,13 @@ pub async fn await_offers(raft: &Raft, leases: &Leases) -> Option<()> {
     let offered = *leases.early_commits.offered.lock();
     if offered.is_some() {
         let mut progress = raft.watch_commit_progress();
-        let committed = timeout(LEASE, progress.wait_until_ge(&offered)).await;
+        let committed = timeout(COMMIT_TIMEOUT, progress.wait_until_ge(&offered)).await;
         leases.raise_acked_index(committed.ok()?.ok()??.index);
     }
     Some(())
 }
 
-/// On a follower that has sent proposals: has an offer requested, if that is worthwhile.
+/// On a follower that has sent proposals: wakes `request_offers`, if an offer is worthwhile.
 pub fn note_proposal(raft: &Raft, leases: &Leases) {
     let leader = raft.server_metrics().borrow_watched().current_leader;
     let is_supported = leases.peers.me.store.cluster_version() >= SINCE;
@@ -186,6 +198,9 @@ async fn commit_offer(raft: &Raft, leases: &Leases) -> io::Result<()> {
     };
     check_offer(leader, &from, &last)?;
     let last = LogId::from(last);
+    if last.index <= leases.peers.me.store.log().commit_index() {
+        return Ok(());
+    }
     // The entries travel on another connection, and may follow the offer.
     wait_flushed(leases, last).await?;
     commit_if_accepted(raft, from.into(), last).await

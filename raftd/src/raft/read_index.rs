@@ -16,12 +16,12 @@
 //! leader and waits until this node has applied it.  The node then sees every operation that any
 //! node had acknowledged after its commit.
 //!
-//! A node acknowledges an entry only after applying it, and so only after the leader has told it
-//! that the entry is committed.  The read index is therefore the highest index that the leader has
-//! applied itself or reported as committed.  A reply to a follower also covers the leader's commit
+//! A node acknowledges an entry only after applying it.  The leader has then reported that entry as
+//! committed, or has offered it for an early commit (early_commit.rs).  So the leader first waits
+//! for the commit of its offers.  The read index is then the highest index that it has applied
+//! itself, reported as committed or offered.  A reply to a follower also covers the leader's commit
 //! index, because a read on the leader can see an entry that is still being applied.  The leader
-//! answers at once while its lease holds, and otherwise after a round of heartbeats.  If a follower
-//! may have committed an entry by itself, the leader first waits for that commit (early_commit.rs).
+//! answers at once while its lease holds, and otherwise after a round of heartbeats.
 //!
 //! A follower has one request in flight, which serves all callers that arrived before it was sent.
 //! Renewals are sent beside it, so that no caller waits for one.  A read lease (read_lease/) avoids
@@ -69,8 +69,11 @@ const _: () = assert!(
 );
 // A confirmation survives a lost heartbeat.
 const _: () = assert!(2 * HEARTBEAT.as_millis() < CONFIRM_TIMEOUT.as_millis());
-// A follower waits for as long as the leader may take to confirm.
-const _: () = assert!(CONFIRM_TIMEOUT.as_millis() < REQUEST_TIMEOUT.as_millis());
+// A follower waits for as long as the leader may take to commit its offers and to confirm.
+const _: () = assert!(
+    early_commit::COMMIT_TIMEOUT.as_millis() + CONFIRM_TIMEOUT.as_millis()
+        < REQUEST_TIMEOUT.as_millis()
+);
 
 type Waiter = oneshot::Sender<u64>;
 

@@ -15,6 +15,7 @@
 //! Scripted tests of the conditions under which a distant follower commits its own proposals.
 
 use super::caches::add_mount_with_timeout;
+use super::leadership::with_wrong_address;
 use super::mounts::call_mount;
 use super::test_file::await_that;
 use super::Scenario;
@@ -24,7 +25,8 @@ use crate::host::WRITE_MAX;
 use crate::kernel::now;
 use crate::report::counted;
 use crate::scenario::cluster::Cluster;
-use crate::scenario::fault::Fault::{Cut, Delay, SlowDisk};
+use crate::scenario::fault::Fault::{Cut, Delay, Down, Reject, Reset, SlowDisk};
+use crate::scenario::fault::Outage::Kill;
 use crate::scenario::fault::{around, between, one_way};
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
@@ -50,6 +52,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     early_commit_on_learner,
     early_commit_during_promotion,
     early_commit_offer_after_election,
+    early_commit_offer_without_quorum,
     early_commit_only_at_a_distance,
     early_commit_behind_backlog,
 ];
@@ -266,6 +269,28 @@ fn early_commit_offer_after_election() {
         sleep(SETTLE_TIME);
     }
     fail!("scenario: no outdated offer");
+}
+
+/// A leader that cannot connect to the only other running voter gives way, although that voter
+/// reaches it and keeps asking for offers.
+fn early_commit_offer_without_quorum() {
+    let test = Test::new(Layout::tokens(3));
+    let cluster = &test.cluster;
+    with_wrong_address(cluster, test.proposer, || {
+        let down = cluster.inject(Down(test.others[0], Kill));
+        test.truncate(1);
+        sleep(secs(1));
+        let cut = cluster.inject(Reject(between(&[test.leader], &[test.proposer])));
+        cluster.inject(Reset(test.leader, test.proposer));
+        let truncating = test.start_truncate(2);
+        sleep(secs(3));
+        cluster.heal(cut);
+        if let Err(e) = truncating.join().unwrap() {
+            fail!("early commit: no new leader: {e:?}");
+        }
+        cluster.heal(down);
+    });
+    cluster.finish();
 }
 
 /// No node takes part in an early commit unless the round trip exceeds its flush.

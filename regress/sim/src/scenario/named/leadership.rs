@@ -135,7 +135,7 @@ fn unreachable_leader_of_two() {
 }
 
 /// Runs `test` while the member table has a wrong port for `host`.  Open connections remain.
-fn with_wrong_address(cluster: &Cluster, host: usize, test: impl FnOnce()) {
+pub fn with_wrong_address(cluster: &Cluster, host: usize, test: impl FnOnce()) {
     let member = cluster.node(host);
     let (node, right) = (member.state().id, member.host.addr());
     let set = |addr| {
