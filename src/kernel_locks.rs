@@ -102,4 +102,4 @@
 //! | raftd dumps core | a waiting request holds `/` | requests time out |
 //! | a standby dies before it has read its device | the discarding thread waits for the mount | never |
 //! | syslog | a program's own sendsyslog(2) faults on a page of the mount | never, if fused logs before it answers |
-//! | any call | the machine suspends; the page daemon, ktrace or accounting writes to the mount | never; see CAVEATS in dfs(7) |
+//! | any call | the machine suspends; the page daemon, ktrace or accounting writes to the mount | never; see CAVEATS in dfs-posix(7) |

@@ -308,7 +308,7 @@ longer[4 * page] = 7
 longer.flush()
 same(get(f"{A}/map")[4 * page], 7)
 
-# A handle of O_APPEND maps as others do, except before Linux 6.6: see CAVEATS in dfs(7).
+# A handle of O_APPEND maps as others do, except before Linux 6.6: see CAVEATS in dfs-posix(7).
 put(f"{A}/log", b"one\n" + bytes(page - 4))
 fd = os.open(f"{A}/log", os.O_RDWR | os.O_APPEND)
 if KERNEL and KERNEL < (6, 6):

@@ -141,8 +141,8 @@ fn verify(mailbox: &str, writers: usize, count: usize) -> Result {
 
 /// OpenBSD does not say which descriptor a write comes from.  The hardest case for fused is
 /// therefore a pwrite at the end of file that its node knows, after another node has appended.
-/// Through a handle that it shares with an appender, its requests are those of an append, and dfs(7)
-/// promises EIO and that nothing is overwritten.
+/// Through a handle that it shares with an appender, its requests are those of an append, and
+/// dfs-posix(7) promises EIO and that nothing is overwritten.
 fn positional(trial: &Trial) -> Result {
     let (path, remote) = (trial.reader_dir.join("f"), trial.writer_dir.join("f"));
     let open_appender = || files::open(&path, OFlag::O_WRONLY | OFlag::O_APPEND);

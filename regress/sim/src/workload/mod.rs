@@ -335,7 +335,7 @@ impl Workload {
                     let call = |op| client.wait_until(client.start(op), deadline);
                     call(walk(InodeNo::ROOT, ""))?;
                     match call(setattr(InodeNo::ROOT, None)) {
-                        // The first change since a snapshot needs a free inode (dfs(7)).
+                        // The first change since a snapshot needs a free inode (dfs-posix(7)).
                         Err(Error::Fs(FsError::NoSpace)) if has_small_disks() => Ok(()),
                         reply => reply.map(drop),
                     }
@@ -349,7 +349,7 @@ impl Workload {
         prober.join().unwrap()
     }
 
-    /// Permits EXDEV from now on: a file is outside a new quota until it is counted (dfs(7)).
+    /// Permits EXDEV from now on: a file is outside a new quota until it is counted (dfs-posix(7)).
     pub fn allow_quota_errors(&self) {
         self.has_quotas.store(true, Ordering::Relaxed);
     }

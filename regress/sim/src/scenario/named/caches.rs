@@ -41,7 +41,7 @@ use std::time::Duration;
 
 /// How long a slow mount takes to act on a recall.
 const RECALL_TIME: Duration = ms(200);
-/// The longest delay of a change by a failed holder.  dfs(7) adds 0.2 seconds for other mounts.
+/// The longest delay of a change by a failed holder.  dfs-posix(7) adds 0.2 s for other mounts.
 const FAILED_WAIT_MAX: Duration = ms(700);
 /// The one-way delay of a distant node.
 const DISTANCE: Duration = ms(10);
