@@ -64,7 +64,7 @@ SBIN =		dfsd dfsctl mount_dfs
 LIBEXEC =	raftd fused
 UNITS =		dfsd.service dfsd-running.target dfsd-users.target
 MAN5 =		dfsd.conf.5
-MAN7 =		dfs.7 dfs-backup.7 dfs-posix.7
+MAN7 =		dfs.7 dfs-backup.7 dfs-guide.7 dfs-posix.7 dfs-repair.7
 MAN8 =		dfsctl.8 dfsd.8 fused.8 mount_dfs.8 raftd.8
 
 # Files name PREFIX as it is by default.

@@ -1,4 +1,4 @@
-# Prometheus alert rules for "dfsctl show metrics"; see Monitoring in dfsd(8).
+# Prometheus alert rules for "dfsctl show metrics"; see Monitoring in dfs-guide(7).
 # "dfsctl health" explains each of these alerts, and gives the remedy.
 groups:
   - name: dfsd

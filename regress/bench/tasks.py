@@ -128,7 +128,7 @@ def serve_page(site: Site) -> None:
 
 
 def serve_current_page(site: Site) -> None:
-    """As in the web root recipe of dfsd(8), each path begins with a link in the mount's root."""
+    """As in the recipe of dfs-guide(7), each path begins with a link in the mount's root."""
     load_page(site.read.with_name("current"))
 
 

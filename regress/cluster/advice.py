@@ -91,7 +91,7 @@ def shell(node, command, data=b""):
 
 
 def empty(node):
-    """Follows "Emptying a node" in dfsd(8) as far as the data directory goes."""
+    """Follows "Emptying a node" in dfs-repair(7) as far as the data directory goes."""
     ctl("stop", node)
     directory = f"{CLUSTER}/n{node}/db"
     os.rename(directory, f"{directory}.{os.urandom(4).hex()}")

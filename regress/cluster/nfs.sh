@@ -13,8 +13,8 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# nfs.sh: nfs-ganesha exports a mount with the configuration in dfsd(8).  When its address moves to
-# the server on another node, the handles that a client has still work.
+# nfs.sh: nfs-ganesha exports a mount with the configuration in dfs-guide(7).  When its address
+# moves to the server on another node, the handles that a client has still work.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"

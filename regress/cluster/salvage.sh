@@ -14,7 +14,7 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 # salvage.sh: the logs or databases of all three nodes are damaged, and all have set them
-# aside.  The steps of "Salvage" in dfsd(8) find the node with the newest state and make a
+# aside.  The steps of "Salvage" in dfs-repair(7) find the node with the newest state and make a
 # cluster of it, which another node joins.  Then a single node starts with a flipped bit in
 # its log, and is salvaged without its log.
 

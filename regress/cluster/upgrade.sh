@@ -67,7 +67,7 @@ under_writers() {
 }
 writers_go_on() { for w in $NODE_LIST; do writer_goes_on "$round-$w" 5; done; }
 
-# restart N RELEASE: the steps under "Upgrading" in dfsd(8).
+# restart N RELEASE: the steps under "Upgrading" in dfs-guide(7).
 restart() {
 	install_release "$1" "$2"
 	[ "$(dfsctl "$1" restart)" = ok ] || fail "node $1: $2: restart"

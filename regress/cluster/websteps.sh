@@ -13,8 +13,8 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# websteps.sh: the examples of dfsd(8) that move a web root in and deploy a new one work as printed,
-# and a page of that web root costs few requests.  Only their local paths are replaced.
+# websteps.sh: the examples of dfs-guide(7) that move a web root in and deploy a new one work as
+# printed, and a page of that web root costs few requests.  Only their local paths are replaced.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
@@ -39,7 +39,7 @@ example() {
 		/^\.Ss Moving a web root in/ { found = 1 }
 		/^\.Ed/ { inside = 0 }
 		inside { print }
-		found && /^\.Bd/ { inside = ++n == wanted }' "$TOP/man/dfsd.8" |
+		found && /^\.Bd/ { inside = ++n == wanted }' "$TOP/man/dfs-guide.7" |
 	    sed -e 's/^# //; s/\\e/\\/g' -e "s|/var/www|$CLUSTER/n1|g" \
 		-e "s| /dfs/| $(mnt 1)/|g; s|/etc/dfsd.conf|$(ctl conf 1)|"
 }

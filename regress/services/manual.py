@@ -26,14 +26,14 @@ def examples(page: str) -> list[str]:
     return [block or re.sub(r" [,.;:]$", "", line) + "\n" for block, line in found]
 
 
-def example(text: str, page: str = "dfsd.8") -> str:
+def example(text: str, page: str = "dfs-guide.7") -> str:
     """Returns the only example that contains the text, without its prompts."""
     found = {block for block in examples(page) if text in block}
     assert len(found) == 1, f"{page}: {len(found)} examples contain {text!r}"
     return re.sub(r"(?m)^\w*# ", "", found.pop())
 
 
-def line(text: str, page: str = "dfsd.8") -> str:
+def line(text: str, page: str = "dfs-guide.7") -> str:
     """Returns the only line of an example that contains the text."""
     (found,) = (each for each in example(text, page).splitlines() if text in each)
     return found + "\n"

@@ -260,9 +260,10 @@ def data_directory(machines: list[Machine]) -> None:
     check(members(first) == before, "the move has changed the members")
 
     machine.run("systemctl stop dfsd")
-    command = example("dfsctl token 3").replace("3", machine.name)
+    command = example("dfsctl token 3", "dfs-repair.7").replace("3", machine.name)
     token = wait_until("a token", lambda: first.attempt(command).stdout)
-    machine.run(example("dfsd.old").replace("/var/db", "/data") + "systemctl start dfsd")
+    emptying = example("dfsd.old", "dfs-repair.7")
+    machine.run(emptying.replace("/var/db", "/data") + "systemctl start dfsd")
     machine.run(f"dfsctl join {token}")
     check_three_voters(machines)
 

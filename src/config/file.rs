@@ -44,7 +44,7 @@ pub fn read_secret(conf: &Path, data: &Path) -> Result<Option<Secret>, String> {
         return Ok(None);
     }
     let (text, _) = read(&path, 0o077, "group or world readable").map_err(|e| match e.kind() {
-        io::ErrorKind::NotFound => fail("missing: each node needs the same key: see dfsd(8)"),
+        io::ErrorKind::NotFound => fail("missing: each node needs the same key: see dfs-guide(7)"),
         _ => fail(&reason(&e)),
     })?;
     match parse_hex(text.trim()).map(TryInto::try_into) {

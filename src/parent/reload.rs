@@ -243,12 +243,12 @@ fn obstacle(old: &Conf, new: &Conf) -> Option<String> {
             format!(
                 "data cannot change: {} is empty, so a restart would take this node out of its \
              cluster and start it without files: undo the change, and follow \
-             \"Moving the data directory\" in dfsd(8)",
+             \"Moving the data directory\" in dfs-guide(7)",
                 new.data.display()
             )
         } else if new.data != old.data {
             "data cannot change: a copy that was made while dfsd ran is unusable: \
-         undo the change, and follow \"Moving the data directory\" in dfsd(8)"
+         undo the change, and follow \"Moving the data directory\" in dfs-guide(7)"
                 .into()
         } else if new.cluster != old.cluster && is_static(old) && is_static(new) {
             "cluster cannot change: a cluster keeps its name: undo the change".into()

@@ -42,8 +42,8 @@ pub(super) async fn sync(consensus: &Consensus) -> Result<(), String> {
         store if store.is_resyncing() => IN_RESYNC.into(),
         _ => format!(
             "{e}: start the missing nodes or repair the network; \
-             if they have moved, see \"Changing an address\" in dfsd(8); \
-             if they are lost, see \"Loss of quorum\" in dfsd(8)"
+             if they have moved, see \"Changing an address\" in dfs-guide(7); \
+             if they are lost, see \"Loss of quorum\" in dfs-repair(7)"
         ),
     })
 }

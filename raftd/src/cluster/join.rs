@@ -65,7 +65,7 @@ fn check_unused(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
     };
     Err(format!(
         "this node is in cluster {} already: {advice}; \
-         to join it as a new node, see \"Removing a node\" in dfsd(8)",
+         to join it as a new node, see \"Removing a node\" in dfs-guide(7)",
         consensus.peers.me.cluster
     ))
 }

@@ -34,7 +34,7 @@ use std::time::Duration;
 
 /// This long after the start, every live peer has connected or has refused this node.
 const CONTACT_TIME: Duration = Duration::from_secs(4);
-pub const EXPELLED: &str = "removed from the cluster: not serving, see dfsd(8)";
+pub const EXPELLED: &str = "removed from the cluster: not serving, see dfs-repair(7)";
 
 /// Serves dfsctl recover, after the loss of a majority: marks the data directory so that this node
 /// is the only member from its next start.  `cluster` must repeat the cluster's name.  Fails if the
@@ -53,7 +53,7 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
         let _ = wait_until(|| store.resync_upto() == 0).await;
     }
     if store.is_resyncing() || store.resync_upto() > 0 {
-        return Err("this node's copy is incomplete: see \"Salvage\" in dfsd(8)".into());
+        return Err("this node's copy is incomplete: see \"Salvage\" in dfs-repair(7)".into());
     }
     let members = consensus.metrics().membership_config;
     if members.voter_ids().all(|id| id == me.node) {

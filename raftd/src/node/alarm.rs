@@ -35,9 +35,9 @@ const STUCK_AFTER: Duration = Duration::from_secs(30);
 const LOG_CORRUPT: &str = "log: corrupt on disk: check the disk";
 const COUNTERS_MISMATCH: &str = "metadata: usage counters are wrong: waiting for a recount";
 
-/// The remedy that refers to a procedure in the manual.
+/// The remedy that refers to a procedure in dfs-repair(7).
 pub fn see(section: &str) -> String {
-    format!("see \"{section}\" in dfsd(8)")
+    format!("see \"{section}\" in dfs-repair(7)")
 }
 
 pub(super) fn alarm(severity: Severity, kind: &str, text: &str, remedy: &str) -> CtlProblem {

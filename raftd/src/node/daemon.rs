@@ -60,7 +60,7 @@ pub fn open_store(
     let data = conf.data.display();
     let store = match store {
         Ok(store) => store,
-        Err(e) if e.is_damage() => fatalx!("{data}: {e}: see \"Salvage\" in dfsd(8)"),
+        Err(e) if e.is_damage() => fatalx!("{data}: {e}: see \"Salvage\" in dfs-repair(7)"),
         Err(e) if e.is_full_disk() => exit::disk_full(data),
         Err(e) => fatalx!("{data}: {e}"),
     };

@@ -80,7 +80,7 @@ impl Node {
             let (severity, remedy) = if peers.members().is_empty() {
                 let rejoin = format!(
                     "if it belongs there, stop its services, save their new files, \
-                     follow \"Emptying a node\" in dfsd(8), then {join}; {remove}"
+                     follow \"Emptying a node\" in dfs-repair(7), then {join}; {remove}"
                 );
                 (Critical, rejoin)
             } else {

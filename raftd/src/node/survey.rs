@@ -232,7 +232,7 @@ fn no_quorum(members: &[Member], voters: &BTreeSet<NodeId>) -> Option<CtlProblem
             "start node {}, or repair the network; if nodes have moved, {}; \
              only if they are lost for good, {}",
             list(&(voters - &up)),
-            see("Changing an address"),
+            "see \"Changing an address\" in dfs-guide(7)",
             see("Loss of quorum")
         );
         CtlProblem::new(Critical, NO_QUORUM, text, remedy)

@@ -31,7 +31,7 @@ use std::time::Duration;
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(5);
 const UPGRADE: &str = "upgrade the node with the older release";
 /// That procedure keeps the old data directory, which may have changes that no other node has.
-pub const EMPTY: &str = "follow \"Emptying a node\" in dfsd(8), and join again";
+pub const EMPTY: &str = "follow \"Emptying a node\" in dfs-repair(7), and join again";
 
 // A refused peer calls again before its refusal is forgotten, so that is logged only once.
 const _: () =

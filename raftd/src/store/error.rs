@@ -45,7 +45,7 @@ pub enum StoreError {
     TooSmall(TooSmall),
 }
 
-pub const CLONED: &str = "clone of a running node: see \"Emptying a node\" in dfsd(8)";
+pub const CLONED: &str = "clone of a running node: see \"Emptying a node\" in dfs-repair(7)";
 
 impl fmt::Display for StoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -119,7 +119,7 @@ healthy(1)
 
 # That copy is found again after all.
 ctl("start", 2)
-remedy(2, "member", 'follow "Emptying a node" in dfsd(8), and join again')
+remedy(2, "member", 'follow "Emptying a node" in dfs-repair(7), and join again')
 empty(2)
 ctl("start", 2)
 join(2)

@@ -203,14 +203,14 @@ def moving_the_data_directory():
             refusal(1, "reload"),
             "data cannot change: {} is empty, so a restart would take this node out of its "
             "cluster and start it without files: undo the change, and follow "
-            '"Moving the data directory" in dfsd(8)',
+            '"Moving the data directory" in dfs-guide(7)',
         )
         same(named, (directory,))
     put(f"{empty}/identity", get(f"{DATA}/identity"))
     advice(
         refusal(1, "reload"),
         "data cannot change: a copy that was made while dfsd ran is unusable: "
-        'undo the change, and follow "Moving the data directory" in dfsd(8)',
+        'undo the change, and follow "Moving the data directory" in dfs-guide(7)',
     )
     accepted("")
     fill(1)

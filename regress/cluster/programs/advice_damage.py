@@ -156,7 +156,7 @@ def rollback():
     (pointer,) = remedy(
         3, "rollback", "keep its data directory, start all nodes and check the network; {}", of=3
     )
-    same(advice(pointer, 'see "{}" in dfsd(8)'), ("Restored or cloned nodes",))
+    same(advice(pointer, 'see "{}" in dfs-repair(7)'), ("Restored or cloned nodes",))
     remedy(3, "quorum", "check the network and the other voters", of=3)
     ctl("start", 2)
     ctl("exec", 3, "iptables", "-D", *rule)
@@ -170,7 +170,7 @@ def only_intact_copy_is_down():
     corrupt(paths[0])
     corrupt(paths[2])
     attempt(1, "verify")
-    same(remedy(1, "corrupt", 'see "{}" in dfsd(8)'), ("Data corruption",))
+    same(remedy(1, "corrupt", 'see "{}" in dfs-repair(7)'), ("Data corruption",))
     start_all_and_verify()
     replace_disk(3)
 
@@ -184,7 +184,7 @@ def block_without_checksum():
     ctl("start", 3)
     ctl("wait", 3)
     check(f"/{name}".encode() in attempt(1, "verify").stdout)
-    same(remedy(1, "verify", 'see "{}" in dfsd(8)'), ("Data corruption",))
+    same(remedy(1, "verify", 'see "{}" in dfs-repair(7)'), ("Data corruption",))
     shell(1, f"cd {A}; cp -p {name} {name}.new && mv {name}.new {name}")
     healthy(1, 2, 3)
 
@@ -199,8 +199,8 @@ def no_intact_copy():
     inode, *_ = advice(log(3), "{}: {} blocks from {} on: corrupt on all nodes: restore the file")
     same(shell(1, f"find {A} -inum {inode.split()[-1]}"), f"{A}/{name}\n")
     check(f"/{name}".encode() in attempt(1, "verify").stdout)
-    same(remedy(1, "verify", 'see "{}" in dfsd(8)'), ("Data corruption",))
-    same(remedy(1, "corrupt", 'see "{}" in dfsd(8)'), ("Data corruption",))
+    same(remedy(1, "verify", 'see "{}" in dfs-repair(7)'), ("Data corruption",))
+    same(remedy(1, "corrupt", 'see "{}" in dfs-repair(7)'), ("Data corruption",))
     shell(1, f"cp {local('backup', STORED[name])} {A}/{name}")
     check(b"kept for a snapshot" in attempt(1, "verify").stdout)
     check(name.encode() in attempt(1, "export", "-k", "-f", "has").stderr)
@@ -216,7 +216,7 @@ def corrupt_metadata():
     check(replace_in(f"{db(3)}/meta/data.mdb", STORED[name], bytes(20)))
     ctl("start", 3)
     eventually(lambda: attempt(3, "get", f"/{name}") and "wrong checksum" in texts(3))
-    same(remedy(3, "corrupt", 'see "{}" in dfsd(8)'), ("Data corruption",))
+    same(remedy(3, "corrupt", 'see "{}" in dfs-repair(7)'), ("Data corruption",))
     start_all_and_verify()
 
 
@@ -231,7 +231,7 @@ def corrupt_log():
     check(sum(replace_in(path, STORED[name], bytes(20)) for path in segments))
     edit_conf(3, "scrub 0", "scrub 1G every 1s")
     does(3, "reload")
-    same(remedy(1, "corrupt", 'see "{}" in dfsd(8)'), ("Data corruption",))
+    same(remedy(1, "corrupt", 'see "{}" in dfs-repair(7)'), ("Data corruption",))
     advice(texts(1), "log: corrupt on disk: check the disk")
     start_all_and_verify()
     edit_conf(3, "scrub 1G every 1s", "scrub 0")
@@ -243,7 +243,7 @@ def divergence_while_a_node_is_down():
     ctl("stop", 2)
     ctl("wait", 1, 3)
     os.chmod(path, 0o600)
-    same(remedy(1, "diverged", 'see "{}" in dfsd(8)'), ("Diverged replicas",))
+    same(remedy(1, "diverged", 'see "{}" in dfs-repair(7)'), ("Diverged replicas",))
     start_all_and_verify()
 
 
@@ -253,7 +253,7 @@ def divergence_of_two_voters():
     ctl("stop", 3)
     path = diverge(2)
     os.chmod(path, 0o600)
-    same(remedy(1, "diverged", 'see "{}" in dfsd(8)'), ("Diverged replicas",))
+    same(remedy(1, "diverged", 'see "{}" in dfs-repair(7)'), ("Diverged replicas",))
     check(path.removeprefix(A).encode() in attempt(1, "verify").stdout)
     ctl("stop", 2)
     eventually(lambda: any(problem["kind"] == "quorum" for problem in problems(1)))
@@ -277,7 +277,7 @@ def corruption_beside_a_witness():
     ctl("wait", 1)
     corrupt(path)
     attempt(1, "verify")
-    same(remedy(3, "corrupt", 'see "{}" in dfsd(8)', of=damaged), ("Data corruption",))
+    same(remedy(3, "corrupt", 'see "{}" in dfs-repair(7)', of=damaged), ("Data corruption",))
     ctl("stop", 1)
     refusal(3, "token", damaged)
     ctl("start", 1, 2)

@@ -152,7 +152,7 @@ advice(export(COPY).stderr, "the file identity is damaged or missing: use -k to 
 has_all(export(COPY, "-k"))
 copy(db(3))
 os.rename(f"{COPY}/wal", f"{COPY}/lost")
-advice(export(COPY).stderr, 'use -k to export what is left, or see "Salvage" in dfsd(8)')
+advice(export(COPY).stderr, 'use -k to export what is left, or see "Salvage" in dfs-repair(7)')
 has_all(export(COPY, "-k"), 2)
 
 if run("sh", "-c", "unshare -m true").returncode == 0:

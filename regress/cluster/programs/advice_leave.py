@@ -121,8 +121,8 @@ printed = refusal(1, "token", third)
 advice(
     printed,
     "{}: start the missing nodes or repair the network; "
-    'if they have moved, see "Changing an address" in dfsd(8); '
-    'if they are lost, see "Loss of quorum" in dfsd(8)',
+    'if they have moved, see "Changing an address" in dfs-guide(7); '
+    'if they are lost, see "Loss of quorum" in dfs-repair(7)',
 )
 check("without an ID" not in printed, "a lost node would keep its vote")
 ctl("start", 2)

@@ -211,7 +211,9 @@ def clone():
     with contextlib.suppress(subprocess.CalledProcessError):
         ctl("start", 4)
     eventually(lambda: not ctl("pids", 4), "the copy still runs")
-    advice(get(f"{CLUSTER}/n4/log"), 'clone of a running node: see "Emptying a node" in dfsd(8)')
+    advice(
+        get(f"{CLUSTER}/n4/log"), 'clone of a running node: see "Emptying a node" in dfs-repair(7)'
+    )
 
 
 if b"net=netns" not in get(f"{CLUSTER}/cluster"):

@@ -86,7 +86,7 @@ for name in ("prod", "other"):
         1,
         "expected",
         "if it belongs there, stop its services, save their new files, "
-        'follow "Emptying a node" in dfsd(8), then {}; {}',
+        'follow "Emptying a node" in dfs-repair(7), then {}; {}',
     )
     (removed,) = advice(otherwise, "if it does not belong there, run dfsctl remove {} on the caller")
     same(removed, str(old_id))

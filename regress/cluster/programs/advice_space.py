@@ -76,7 +76,7 @@ def snapshots():
 
 
 def is_disk_full_section(pointer):
-    same(advice(pointer, 'see "{}" in dfsd(8)'), ("Disk full",))
+    same(advice(pointer, 'see "{}" in dfs-repair(7)'), ("Disk full",))
 
 
 def disk_low_on_bytes():
@@ -119,7 +119,7 @@ def disk_full_while_another_node_is_down():
         fill(1)
         remedy(1, "stalled", "free space on the disk, but not in the data directory, or repair it")
         eventually(has_no_room)
-        same(remedy(1, "stalled", 'see "{}" in dfsd(8)', of=3), ("Disk full",))
+        same(remedy(1, "stalled", 'see "{}" in dfs-repair(7)', of=3), ("Disk full",))
         advice(texts(), "log: no room for a segment: free disk space")
         ctl("stop", 2)
     ctl("wait", 1, 3)

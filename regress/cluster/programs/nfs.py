@@ -28,7 +28,7 @@ from nodes import CLUSTER, A, B, eventually, fails, get, libc, processes, put, s
 GANESHA, CLONE_NEWNS, CLONE_NEWNET = os.environ["GANESHA"], 0x20000, 0x40000000
 
 def manual_export():
-    with open(f"{TOP}/man/dfsd.8") as page:
+    with open(f"{TOP}/man/dfs-guide.7") as page:
         return re.search(r"^EXPORT \{.*?^\}", page.read(), re.DOTALL | re.MULTILINE)[0]
 
 @contextlib.contextmanager

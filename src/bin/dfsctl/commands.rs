@@ -146,8 +146,8 @@ To take a node down for a while, use \"stop\"."),
 Turn a learner into a voter, as soon as it has caught up."),
     row("recover", "", &[], Recover, "continue alone after loss of quorum", "
 Make this node the only member of a cluster that has lost its majority for good.
-This can lose data: first read \"Loss of quorum\" in dfsd(8).  The name of the
-cluster is read from standard input as confirmation, even with -y."),
+This can lose data: first read \"Loss of quorum\" in dfs-repair(7).  The name of
+the cluster is read from standard input as confirmation, even with -y."),
     row("remove node", "Iy", &[Node], Words(|w| node(w).map(Remove)),
         "remove a node that is down", "
 Permanently remove a node that is down.  Its data directory can never rejoin."),

@@ -46,7 +46,7 @@ use std::path::Path;
 
 /// The least free bytes for a copy of the database.  LMDB dies by a signal if it cannot begin one.
 const FREE_MIN: u64 = 32 << 20;
-const KEEP_GOING: &str = "use -k to export what is left, or see \"Salvage\" in dfsd(8)";
+const KEEP_GOING: &str = "use -k to export what is left, or see \"Salvage\" in dfs-repair(7)";
 
 /// Errors are messages for the administrator.
 type Outcome<T> = Result<T, Box<dyn Error>>;

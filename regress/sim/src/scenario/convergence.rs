@@ -124,7 +124,7 @@ impl Cluster {
 
 fn explanation(state: State, fatal: &Fatal) -> Option<&'static str> {
     let has = |text| fatal.message.contains(text);
-    // A running node must wait for space instead ("Disk full" in dfsd(8)).
+    // A running node must wait for space instead ("Disk full" in dfs-repair(7)).
     let may_lack_space = state.had_full_disk && fatal.is_at_startup;
     if state.had_io_error && has("Input/output error") {
         Some("I/O error")

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The procedures of dfsd(8) that change the members.  Faults may interrupt any step, so each is
+//! The procedures of the manual that change the members.  Faults may interrupt any step, so each is
 //! repeated until it succeeds, as an administrator would.
 
 use super::cluster::{Cluster, NAME};

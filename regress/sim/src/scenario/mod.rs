@@ -21,7 +21,7 @@
 //! | `fault`, `inject` | the kinds of fault; injects and heals them |
 //! | `schedule` | draws the faults of a seed, and their times |
 //! | `operator` | issues administrative commands at random times |
-//! | `membership` | the procedures of dfsd(8) that change the members |
+//! | `membership` | the procedures of the manual that change the members |
 //! | `liveness` | checks that a healthy majority serves while faults are active |
 //! | `convergence` | checks the cluster after all faults are healed |
 //! | `space` | sets limits; checks that space stops no node, and comes back |
