@@ -25,7 +25,7 @@ pub const XATTR_SIZE_MAX: usize = 64 << 10;
 pub const XATTR_LIST_MAX: usize = 64 << 10;
 /// Most bytes of all names and values of an inode.
 pub const XATTRS_MAX: u32 = 1 << 20;
-/// The longest ACL: the kernel reads ACLs into a buffer of one page.
+/// The longest ACL: the kernel reads ACLs into a buffer of one page, which holds 511 entries.
 pub const ACL_SIZE_MAX: usize = 4096;
 
 pub const ACL_ACCESS: &[u8] = b"system.posix_acl_access";

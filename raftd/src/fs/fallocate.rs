@@ -15,7 +15,8 @@
 //! fallocate(2): preallocating, punching holes and zeroing.
 //!
 //! One entry handles at most `trim::STEP` extents of a long range, after checking that there can be
-//! space for the entire range.  The proposer then submits the `rest`.
+//! space for the entire range.  The proposer then submits the `rest`.  If raftd restarts meanwhile,
+//! a preallocation starts again from its beginning.
 
 use super::contents::check_file;
 use super::effects::{DataOp, Reply};

@@ -18,6 +18,10 @@
 //! concerns only one group, so fused sends that one instead of the primary group if the caller is a
 //! member.  If the file's group changes meanwhile, raftd treats the caller as a non-member.
 //! The groups are looked up only if the result depends on them.
+//!
+//! On Linux, supplementary groups are unknown if /proc is mounted with hidepid.  Setting an ACL
+//! then clears the set-group-ID bit of a file outside the caller's primary group, and never that of
+//! a directory.  A write clears the bit only if the group may execute the file.
 
 use crate::ops::cred::IsMember;
 use crate::ops::errno::errno;

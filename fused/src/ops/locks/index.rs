@@ -42,6 +42,8 @@ use std::ops::Range;
 /// The bytes in one fact of the saved state.  It divides the size of a page.
 const PIECE: usize = 256;
 /// The limit for a mount, in bytes.  An index has 32 KiB for each 4096 pages of its log.
+/// Beyond the limit, a writeback fails if the disk is full or another mount is reading.  The
+/// connections to that database then fail until they are closed, and can raise SIGBUS.
 const KEPT_MAX: usize = 32 << 20;
 
 #[derive(Default)]
