@@ -50,6 +50,7 @@ use std::time::{Duration, Instant};
 /// The most bytes read from a file or a command.
 const TEXT_MAX: usize = 1 << 20;
 const ADDRESSES_MAX: usize = 16;
+/// A command that runs or keeps its output open for longer is killed, with its process group.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(4);
 /// How often a command that has closed its output is checked for its exit.
 const EXIT_POLL: Duration = Duration::from_millis(5);

@@ -75,6 +75,7 @@ pub const RESERVE_RANGE: RangeInclusive<u64> = 64 << 20..=1 << 40;
 pub const SCRUB_RANGE: RangeInclusive<u64> = 0..=1 << 40;
 pub const HOUR_RANGE: RangeInclusive<u64> = 0..=24;
 pub const VOTERS_MAX: usize = 7;
+/// The most `discover` statements.
 pub const SOURCES_MAX: usize = 8;
 pub const MOUNTS_MAX: usize = 32;
 /// Longest cluster name and peer description, in bytes.

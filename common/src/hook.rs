@@ -28,6 +28,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
+/// The most hooks of one node.
 pub const HOOKS_MAX: usize = 32;
 /// The most `on change` paths of one hook.
 pub const PATHS_MAX: usize = 8;

@@ -23,6 +23,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+/// The largest configuration file, in bytes.  Each included file has this limit for itself.
 const SIZE_MAX: u64 = 1 << 20;
 
 /// Device and inode number, which identify a file under any of its names.

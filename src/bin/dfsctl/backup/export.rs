@@ -13,6 +13,8 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! dfsctl export: writes a snapshot, or its difference from another one, as an archive.
+//!
+//! An export needs up to 64 MiB of memory, plus the paths of the files with hard links.
 
 use super::archive::{Archive, Body};
 use super::diff::{self, Change, Pair, Step, Walk};

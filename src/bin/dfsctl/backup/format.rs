@@ -39,6 +39,11 @@
 //! | `SCHILY.xattr.NAME`              | an attribute; NAME has `%`, `=` and non-UTF-8 as `%XX` |
 //! | `SCHILY.acl.access` `.default`   | an ACL as text, with numeric IDs                       |
 //! | `GNU.sparse.*`                   | GNU's sparse format 1.0, on request                    |
+//!
+//! Other programs misread rare members.  GNU tar and bsdtar alter attribute names that are not
+//! UTF-8.  bsdtar also alters those with `=` or `%`, can compose the accents in long file names,
+//! and misreads fractional times before 1970.  The tar and pax of OpenBSD report an error for a
+//! path or attribute of more than about 3000 bytes.
 
 use super::acl;
 use crate::files::escape;

@@ -33,6 +33,9 @@
 //! | `path`, `omissions`  | checking paths; what cannot be restored               |
 //! | `compression`        | gzip, bzip2, xz, zstd and lzma                        |
 //! | `input`              | buffering                                             |
+//!
+//! An import needs 64 MiB of memory, plus twice the window of the compression.  Verifying an
+//! archive or applying an increment takes another 50 bytes for each name.
 
 mod archive;
 mod attributes;
