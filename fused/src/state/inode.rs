@@ -38,7 +38,7 @@ const S_IFSOCK: u32 = 0o140000;
 const S_IXGRP: u32 = 0o010;
 
 /// Beyond this many inodes the kernel is asked to evict some.  By itself it does so only under
-/// memory pressure, and each inode also takes memory in fused.
+/// memory pressure, and each inode also takes about 800 bytes in fused.
 const KNOWN_MAX: usize = 200_000;
 
 /// How many inodes are examined for each new one, and the smallest batch.  Examining more than one

@@ -33,7 +33,8 @@
 //! ```
 //!
 //! Only replies with the nonce of this node's last query count, so an old reply cannot be replayed
-//! from another address.
+//! from another address.  A member that has missed a peer's rekey cannot verify that peer's
+//! replies, so multicast finds the peer only after the member has learned the new key.
 
 use crate::env::clock::{sleep, sleep_until, timeout_at, Instant};
 use crate::env::net::UdpSocket;

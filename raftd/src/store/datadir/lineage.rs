@@ -25,7 +25,8 @@ use super::key::{self, PublicKey};
 use std::io;
 
 pub const LINK_LEN: usize = 96;
-/// The most links, because every handshake carries them.  The oldest ones are dropped.
+/// The most links, because every handshake carries them.  The oldest ones are dropped, so a
+/// member that has missed more rekeys than this needs a third node to learn the key.
 const LINKS_MAX: usize = 64;
 /// Distinguishes a link from everything else that a node key signs.
 const CONTEXT: &[u8] = b"dfsdnext";

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Draws the layout of a cluster, and forms it as SETUP in dfs-guide(7) describes.
+//! Draws the layout of a cluster, and forms it as dfs-guide(7) describes.
 
 use super::cluster::{Cluster, NAME};
 use super::node::Node;
