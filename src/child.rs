@@ -156,7 +156,8 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
     pub fn to_inherited(&self) -> Result<InheritedChild, String> {
         let chan = self.chan.as_ref().filter(|chan| chan.queued_bytes() == 0);
         let chan = chan.ok_or_else(|| format!("{} does not respond", self.program))?;
-        let (pid, channel) = (self.pid, dup(chan)?);
+        let pid = self.pid;
+        let channel = dup(chan)?;
         Ok(InheritedChild { pid, channel })
     }
 
@@ -220,7 +221,8 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
 
     /// Closes the channel, which tells the child to exit.
     pub fn close(&mut self) {
-        (self.chan, self.inherited) = (None, None);
+        self.chan = None;
+        self.inherited = None;
     }
 
     pub fn is_open(&self) -> bool {

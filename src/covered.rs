@@ -34,7 +34,8 @@ pub enum Covered {
 
 /// Makes a mount point immutable.  Warns and returns `Writable` if that does not protect it.
 pub fn protect(point: &Path) -> Covered {
-    let (name, mut covered) = (point.display(), Covered::Protected);
+    let name = point.display();
+    let mut covered = Covered::Protected;
     match set_flag(point, true) {
         Err(e) if e.kind() != io::ErrorKind::ReadOnlyFilesystem => {
             log_warn!(e, "mount {name}: cannot make the directory immutable");

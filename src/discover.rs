@@ -138,7 +138,8 @@ fn query(source: &Source) -> io::Result<Vec<SocketAddr>> {
         Source::Command(text) => Ok(addresses(&run_command(text)?)),
         Source::Dns(name, port) => Ok((name.as_str(), *port).to_socket_addrs()?.collect()),
         Source::File(path) => {
-            let (file, mut bytes) = (File::open(path)?, Vec::new());
+            let file = File::open(path)?;
+            let mut bytes = Vec::new();
             file.take(TEXT_MAX as u64).read_to_end(&mut bytes)?;
             Ok(addresses(&bytes))
         }
@@ -198,7 +199,8 @@ fn wait_until(child: &mut Child, until: Instant) -> io::Result<ExitStatus> {
 /// Returns the output, and whether it has ended.  A background process can keep it open after the
 /// command has succeeded, so reaching `until` is no error; only whole lines are returned then.
 fn read_until(mut from: ChildStdout, until: Instant) -> io::Result<(Vec<u8>, bool)> {
-    let (mut text, mut chunk) = (Vec::new(), [0; 4096]);
+    let mut text = Vec::new();
+    let mut chunk = [0; 4096];
     while text.len() < TEXT_MAX {
         let left = until.saturating_duration_since(Instant::now());
         if !poll::wait(from.as_fd(), PollFlags::POLLIN, Some(left))? {

@@ -38,9 +38,10 @@ pub fn main(point: &Path, debug: bool) -> ! {
     if let Err(e) = fused.set_nonblocking(false) {
         fatal!(e, "socket");
     }
-    match LOSES_PARENTS {
-        true => openbsd::serve(point, fused),
-        false => linux::serve(point, fused),
+    if LOSES_PARENTS {
+        openbsd::serve(point, fused);
+    } else {
+        linux::serve(point, fused);
     }
     std::process::exit(0)
 }

@@ -108,7 +108,8 @@ fn parse_args() -> (Options, Mode) {
         file: CONF_FILE.into(),
         macros: Vec::new(),
     };
-    let (mut mode, mut configtest) = (Mode::Serve, false);
+    let mut mode = Mode::Serve;
+    let mut configtest = false;
     let args = getopt(std::env::args_os().skip(1), "dD:f:nS:sVv");
     let args = args.filter(|args| args.operands.is_empty());
     for (option, value) in args.unwrap_or_else(|| usage()).options {
@@ -179,9 +180,10 @@ fn main() {
     };
     if let Mode::ConfigTest = mode {
         parent::preflight::answer(&options, &conf);
-        match log::log_verbose() {
-            true => print!("{}", config::print_config(&conf)),
-            false => eprintln!("configuration OK"),
+        if log::log_verbose() {
+            print!("{}", config::print_config(&conf));
+        } else {
+            eprintln!("configuration OK");
         }
         return;
     }

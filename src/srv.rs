@@ -31,7 +31,8 @@ pub fn query(name: &str) -> io::Result<Vec<(String, u16)>> {
 /// header has 12 bytes, with the numbers of questions and answers at offset 4.
 pub fn decode(answer: &[u8]) -> Option<Vec<(String, u16)>> {
     let mut cursor = Cursor { answer, at: 4 };
-    let (questions, answers) = (cursor.number()?, cursor.number()?);
+    let questions = cursor.number()?;
+    let answers = cursor.number()?;
     cursor.at = 12;
     for _ in 0..questions {
         cursor.name()?;
@@ -73,7 +74,9 @@ impl Cursor<'_> {
 
     /// Reads a domain name, following compression pointers.  The result ends in a dot.
     fn name(&mut self) -> Option<String> {
-        let (mut name, mut at, mut end) = (String::new(), self.at, None);
+        let mut name = String::new();
+        let mut at = self.at;
+        let mut end = None;
         // No valid name has more labels; the limit ends pointer loops.
         for _ in 0..128 {
             let len = usize::from(*self.answer.get(at)?);

@@ -69,7 +69,8 @@ impl AclEntry {
     }
 
     fn encode(&self) -> [u8; 8] {
-        let ([a, b], [c, d]) = (self.tag.to_le_bytes(), self.perm.to_le_bytes());
+        let [a, b] = self.tag.to_le_bytes();
+        let [c, d] = self.perm.to_le_bytes();
         let [e, f, g, h] = self.id.to_le_bytes();
         [a, b, c, d, e, f, g, h]
     }

@@ -155,7 +155,8 @@ pub struct MountRoot {
 impl MountRoot {
     /// None unless `attr` is a directory that has not been removed.
     pub fn of(attr: &Attr) -> Option<MountRoot> {
-        let (ino, generation) = (attr.ino, attr.generation);
+        let ino = attr.ino;
+        let generation = attr.generation;
         (attr.is_dir() && attr.nlink > 0).then_some(MountRoot { ino, generation })
     }
 }
@@ -166,9 +167,10 @@ const ATIME_SECONDS: i64 = 86400;
 /// The Unix time from which a read must update the access time.  As with relatime, that is at once
 /// (`i64::MIN`) if the inode has changed since the last access, else a day after it.
 pub fn atime_due(attr: &Attr) -> i64 {
-    match attr.atime <= attr.mtime || attr.atime <= attr.ctime {
-        true => i64::MIN,
-        false => attr.atime.sec.saturating_add(ATIME_SECONDS),
+    if attr.atime <= attr.mtime || attr.atime <= attr.ctime {
+        i64::MIN
+    } else {
+        attr.atime.sec.saturating_add(ATIME_SECONDS)
     }
 }
 
@@ -430,7 +432,8 @@ mod tests {
         assert_eq!(atime_due(&attr), 100 + 86400);
         attr.ctime = attr.atime;
         assert_eq!(atime_due(&attr), i64::MIN);
-        (attr.ctime, attr.mtime) = (time(0, 0), time(101, 0));
+        attr.ctime = time(0, 0);
+        attr.mtime = time(101, 0);
         assert_eq!(atime_due(&attr), i64::MIN);
         attr.atime = time(i64::MAX, 0);
         assert_eq!(atime_due(&attr), i64::MAX);

@@ -42,10 +42,12 @@ pub fn getopt(args: impl IntoIterator<Item = OsString>, spec: &str) -> Option<Ar
         while let Some(&letter) = rest.split_off_first() {
             let letter = char::from(letter);
             let (_, after) = spec.split_once(letter).filter(|_| letter != ':')?;
-            let value = match after.starts_with(':') {
-                false => OsString::new(),
-                true if rest.is_empty() => args.next()?,
-                true => OsStr::from_bytes(std::mem::take(&mut rest)).into(),
+            let value = if !after.starts_with(':') {
+                OsString::new()
+            } else if rest.is_empty() {
+                args.next()?
+            } else {
+                OsStr::from_bytes(std::mem::take(&mut rest)).into()
             };
             options.push((letter, value));
         }
@@ -57,9 +59,10 @@ pub fn getopt(args: impl IntoIterator<Item = OsString>, spec: &str) -> Option<Ar
 /// Quotes `word` if a shell would not take it as it is.
 pub fn shell_word(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@,".contains(c);
-    match !word.is_empty() && word.chars().all(is_plain) {
-        true => word.into(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
+    if !word.is_empty() && word.chars().all(is_plain) {
+        word.into()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
     }
 }
 

@@ -53,7 +53,8 @@ mod tests {
 
     #[test]
     fn text() {
-        let (id, text) = (ClusterId([1, 0xff]), "000000000000000100000000000000ff");
+        let id = ClusterId([1, 0xff]);
+        let text = "000000000000000100000000000000ff";
         assert_eq!((id.to_string().as_str(), text.parse()), (text, Ok(id)));
         for bad in ["", "1", &text.replacen('0', "+", 1), &text.repeat(2)] {
             assert_eq!(bad.parse::<ClusterId>(), Err(()), "{bad}");

@@ -106,7 +106,8 @@ pub(crate) use message;
 
 /// Checks a frame's `got` bulk bytes and its descriptor against what `msg` announces and allows.
 fn check_attachments(msg: &impl Message, got: usize, fd_mark: bool) -> Result<(), ImsgError> {
-    let (name, want) = (msg.name(), msg.bulk_len());
+    let name = msg.name();
+    let want = msg.bulk_len();
     if got != want {
         return Err(ImsgError::Bulk { name, got, want });
     }

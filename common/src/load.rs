@@ -215,7 +215,8 @@ impl Report {
                 let Some(subject) = row.subject.public() else {
                     continue;
                 };
-                (row.subject, row.path) = (subject, None);
+                row.subject = subject;
+                row.path = None;
             }
             row.shorten_path();
             let load = std::mem::take(&mut row.load);
@@ -284,7 +285,8 @@ mod tests {
     #[test]
     fn only_root_sees_file_names() {
         let named = |name: &str| {
-            let (uid, process) = (Some(1), Some(Process::new(7, name.as_bytes())));
+            let uid = Some(1);
+            let process = Some(Process::new(7, name.as_bytes()));
             Subject::Process(Requester { uid, process })
         };
         let rows = reduced(&[named("secret"), Subject::Inode(InodeNo(2))], false);

@@ -54,9 +54,10 @@ impl LockRange {
 
     /// The bytes of the file that a lock on this range stands for.
     pub fn in_file(self) -> LockRange {
-        match self.overlaps(&LockRange::FLOCK) || self.is_within(&LockRange::WAL) {
-            true => LockRange::WHOLE,
-            false => self,
+        if self.overlaps(&LockRange::FLOCK) || self.is_within(&LockRange::WAL) {
+            LockRange::WHOLE
+        } else {
+            self
         }
     }
 

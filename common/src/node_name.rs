@@ -88,7 +88,8 @@ mod tests {
 
     #[test]
     fn a_name_is_no_id_address_option_or_keyword() {
-        let (longest, too_long) = ("x".repeat(63), "x".repeat(64));
+        let longest = "x".repeat(63);
+        let too_long = "x".repeat(64);
         for name in ["a", "3com", "Web_1.example", "witness2", longest.as_str()] {
             assert_eq!(check(name), Ok(()), "{name}");
         }

@@ -93,7 +93,8 @@ pub fn kill(pid: Pid, signal: Signal) -> io::Result<()> {
 
 /// The line that the child `program` of this release prints for -V.
 pub fn version_line(program: &str) -> String {
-    let (release, protocol) = (env!("CARGO_PKG_VERSION"), crate::imsg::IMSG_VERSION);
+    let release = env!("CARGO_PKG_VERSION");
+    let protocol = crate::imsg::IMSG_VERSION;
     format!("{program} {release} protocol {protocol}")
 }
 

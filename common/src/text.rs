@@ -54,9 +54,10 @@ pub fn is_unprintable(c: char) -> bool {
 pub fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 1);
     for c in text.chars() {
-        match is_unprintable(c) {
-            true => out.extend(c.escape_default()),
-            false => out.push(c),
+        if is_unprintable(c) {
+            out.extend(c.escape_default());
+        } else {
+            out.push(c);
         }
     }
     out

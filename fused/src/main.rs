@@ -172,7 +172,8 @@ fn follow_orders(mut orders: ParentReader, ops: Arc<Ops>, parent: ParentSender) 
             Order::Lookups(socket) => ops.replace_lookup_process(socket.into()),
             Order::RaftdIsLate(is_late) => ops.note_late_raftd(is_late),
             Order::HandOver => {
-                let (ops, parent) = (ops.clone(), parent.clone());
+                let ops = ops.clone();
+                let parent = parent.clone();
                 spawn("handover", move || {
                     kernel::hand_over(&ops);
                     let (closed, is_closed) = std::sync::mpsc::channel();
@@ -187,7 +188,8 @@ fn follow_orders(mut orders: ParentReader, ops: Arc<Ops>, parent: ParentSender) 
 
 fn main() {
     sys::memory::limit_arenas();
-    let (mut debug, mut verbose) = (false, false);
+    let mut debug = false;
+    let mut verbose = false;
     for arg in std::env::args().skip(1) {
         match arg.as_str() {
             "-d" => debug = true,
@@ -211,7 +213,8 @@ fn main() {
     parent.allow_fdpass();
     child_confined(&mut parent);
     let (mut orders, parent) = parent.into_split();
-    let (setup, parent) = (parent::receive(&mut orders), ParentSender::new(parent));
+    let setup = parent::receive(&mut orders);
+    let parent = ParentSender::new(parent);
     let point = setup.mount.point.display().to_string();
     setproctitle(&point);
     let inheritance = setup.saved_state.and_then(|(object, is_successor)| {

@@ -76,8 +76,12 @@ pub enum Order {
 }
 
 pub fn receive(parent: &mut ParentReader) -> Setup {
-    let (mut mount, mut control, mut bulk, mut device) = (None, None, None, None);
-    let (mut lookups, mut saved_state) = (None, None);
+    let mut mount = None;
+    let mut control = None;
+    let mut bulk = None;
+    let mut device = None;
+    let mut lookups = None;
+    let mut saved_state = None;
     loop {
         // The parent no longer needs this process, or has logged why it exits.
         let mut imsg = received(parent.recv_blocking()).unwrap_or_else(|| exit(0));
@@ -128,7 +132,8 @@ fn unexpected(msg: &ParentToFused) -> ! {
 
 /// Waits for the parent's next order.  fused exits when the parent does.
 pub fn next_order(parent: &mut ParentReader) -> Order {
-    let (mut control, mut bulk) = (None, None);
+    let mut control = None;
+    let mut bulk = None;
     loop {
         let mut imsg = received(parent.recv_blocking()).unwrap_or_else(|| exit_lost_parent());
         match imsg.msg {

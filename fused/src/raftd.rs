@@ -59,9 +59,10 @@ fn queued_bytes(writer: &Option<Writer>) -> usize {
 }
 
 fn compose(writer: &mut Writer, msg: &FusedToRaftd, payload: Payload) {
-    let composed = match payload.as_ref().is_empty() {
-        true => writer.compose(msg, 0, None, &[]),
-        false => writer.compose_owned(msg, 0, None, payload),
+    let composed = if payload.as_ref().is_empty() {
+        writer.compose(msg, 0, None, &[])
+    } else {
+        writer.compose_owned(msg, 0, None, payload)
     };
     composed.unwrap_or_else(|e| fatal!(e, "raftd: cannot queue message"));
 }
@@ -95,7 +96,8 @@ pub fn connect(
         compose(&mut control, &retry, payload);
     }
     compose(&mut control, &FusedToRaftd::Resume, Payload::new(&[]));
-    (*to_control, *to_bulk) = (Some(control), Some(bulk));
+    *to_control = Some(control);
+    *to_bulk = Some(bulk);
     for channel in channels {
         channel.queued.notify_one();
         channel.drained.notify_all();

@@ -187,7 +187,8 @@ fn confine_as_owner(data: &Path) -> io::Result<()> {
     privilege::chroot(data)?;
     raftd::util::note_chroot(data);
     let dir = raftd::env::file::fs::metadata("/")?;
-    let (uid, gid) = (dir.uid(), dir.gid());
+    let uid = dir.uid();
+    let gid = dir.gid();
     let owner = privilege::User { uid, gid };
     if uid == 0 {
         // In a copy that root has made, the files may still belong to _dfsd.
@@ -201,7 +202,8 @@ fn confine_as_owner(data: &Path) -> io::Result<()> {
 
 /// Parses the arguments; returns whether -d and -v were given.
 fn flags() -> (bool, bool) {
-    let (mut debug, mut verbose) = (false, false);
+    let mut debug = false;
+    let mut verbose = false;
     for arg in std::env::args().skip(1) {
         match arg.as_str() {
             "-d" => debug = true,

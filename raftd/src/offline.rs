@@ -60,7 +60,8 @@ pub fn serve(store: &OfflineStore, socket: OwnedFd) -> io::Result<()> {
             Ok((reply, bulk)) => (Ok(reply), bulk),
             Err(e) => (Err(e), Bytes::new()),
         };
-        let (index, dirs) = (store.index, Vec::new());
+        let index = store.index;
+        let dirs = Vec::new();
         let reply = RaftdToFused::Rep {
             cache: Default::default(),
             id,

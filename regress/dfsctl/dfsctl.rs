@@ -63,7 +63,8 @@ impl Socket {
         let listener = UnixListener::bind(&self.0).expect("bind");
         let answers: Vec<Vec<CtlRep>> = answers.iter().map(|a| a.to_vec()).collect();
         let server = thread::spawn(move || {
-            let (mut asked, mut answers) = (Vec::new(), answers.into_iter());
+            let mut asked = Vec::new();
+            let mut answers = answers.into_iter();
             let (stream, _) = listener.accept().expect("accept");
             let mut channel = Imsgbuf::<CtlRep, CtlReq>::new(stream.into(), CTL_FRAME_MAX);
             while let Some(req) = next_request(&mut channel).expect("imsg") {
@@ -339,8 +340,10 @@ fn snapshots() -> Vec<CtlRep> {
             state,
         })
     };
-    let (named, hourly) = ("before-restore-20261226T050000Z", "1h-20261226T0500Z");
-    let (period, keep) = (3600, 24);
+    let named = "before-restore-20261226T050000Z";
+    let hourly = "1h-20261226T0500Z";
+    let period = 3600;
+    let keep = 24;
     vec![
         snapshot(named, 40112, 1 << 29, None, SnapshotState::Ready),
         snapshot(hourly, 48007, 1032, Some(period), SnapshotState::InUse),
@@ -715,9 +718,10 @@ fn quota_options() {
         ),
     ];
     for (words, req) in cases {
-        let answer = match req.is_show() {
-            true => CtlRep::End,
-            false => CtlRep::Result(CtlResult::Ok),
+        let answer = if req.is_show() {
+            CtlRep::End
+        } else {
+            CtlRep::Result(CtlResult::Ok)
         };
         let mut command = dfsctl(&socket.0, words);
         let (asked, _) = socket.serve(command.current_dir("/usr"), &[&[answer]]);

@@ -31,7 +31,8 @@ pub const RELEASED: CtlRep = CtlRep::Locked(LockRep::Released);
 const ENDLESS: [&str; 4] = ["/x", "sh", "-c", "sleep 600; true"];
 
 const fn valid(grace: u64) -> CtlRep {
-    let (left, grace) = (Duration::from_secs(3600), Duration::from_secs(grace));
+    let left = Duration::from_secs(3600);
+    let grace = Duration::from_secs(grace);
     CtlRep::Locked(LockRep::Valid { left, grace })
 }
 
@@ -45,7 +46,8 @@ fn lock(test: &str, args: &[&str], connections: Vec<(u32, Vec<CtlRep>)>) -> (Vec
         let (stream, _) = listener.accept().expect("accept");
         let mut channel =
             Imsgbuf::<CtlRep, CtlReq>::with_version(stream.into(), CTL_FRAME_MAX, version);
-        let (mut asked, mut replies) = (Vec::new(), replies.into_iter());
+        let mut asked = Vec::new();
+        let mut replies = replies.into_iter();
         while let (Ok(()), Ok(Some(imsg))) = (channel.flush_blocking(), channel.recv_blocking()) {
             let answer = match imsg.msg {
                 CtlReq::ShowMounts => mounts().into_iter().chain([CtlRep::End]).collect(),
@@ -152,7 +154,8 @@ fn a_raftd_without_these_messages_is_an_error() {
 /// A new raftd can answer before it has a lease.
 #[test]
 fn a_shorter_promise_does_not_replace_a_longer_one() {
-    let (left, grace) = (Duration::ZERO, Duration::from_secs(1));
+    let left = Duration::ZERO;
+    let grace = Duration::from_secs(1);
     let none = CtlRep::Locked(LockRep::Valid { left, grace });
     let replies = [
         vec![GRANTED, valid(1)],

@@ -47,7 +47,8 @@ fn with_names(records: &[CtlRep]) -> Vec<CtlRep> {
 }
 
 fn output(socket: &Socket, command: &str, records: &[CtlRep]) -> String {
-    let (args, mut reply) = (Vec::from_iter(command.split(' ')), records.to_vec());
+    let args = Vec::from_iter(command.split(' '));
+    let mut reply = records.to_vec();
     if reply.last() != Some(&CtlRep::End) {
         reply.push(CtlRep::End);
     }

@@ -66,8 +66,10 @@ fn start(dir: &Dir) -> Running {
 /// its start if there is a file `refuse`.
 fn install_children(dir: &Dir) -> &Path {
     if !dir.path.join("fused").exists() {
-        let (refuse, fused) = (dir.path.join("refuse"), bin().join("fused"));
-        let (refuse, fused) = (refuse.display(), fused.display());
+        let refuse = dir.path.join("refuse");
+        let fused = bin().join("fused");
+        let refuse = refuse.display();
+        let fused = fused.display();
         let script =
             format!("#!/bin/sh\nrm '{refuse}' 2>/dev/null && exit 1\nexec '{fused}' \"$@\"\n");
         let script = dir.put("script", &script);
@@ -272,7 +274,8 @@ fn fused_and_parent_lost() {
     let dir = Dir::new("both");
     let mut dfsd = start_installed(&dir);
     fs::write(dir.mnt().join("file"), "still here").expect("write");
-    let (raftd, fused) = (one(dfsd.children("raftd")), one(dfsd.children("fused")));
+    let raftd = one(dfsd.children("raftd"));
+    let fused = one(dfsd.children("fused"));
     lose_mount(&dir, &mut dfsd, fused);
     dfsd.signal("KILL");
     dfsd.wait();
@@ -286,7 +289,8 @@ fn fused_and_parent_lost() {
 /// Kills a raftd of `install_children`, and makes the next one exit with an error, which ends dfsd.
 fn fail_raftd(dir: &Dir, dfsd: &mut Running) {
     kill_standby(dfsd, "raftd");
-    let (raftd, saved) = (dir.path.join("raftd"), dir.path.join("saved"));
+    let raftd = dir.path.join("raftd");
+    let saved = dir.path.join("saved");
     fs::rename(&raftd, &saved).expect("rename");
     copy_program("/usr/bin/false", &raftd);
     kill(one(dfsd.children("raftd")), "KILL");

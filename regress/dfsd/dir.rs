@@ -91,7 +91,8 @@ impl Dir {
     }
 
     pub fn conf(&self) -> String {
-        let (port, path) = (self.port, self.path.display());
+        let port = self.port;
+        let path = self.path.display();
         format!(
             "cluster \"test\"\n\
              node 1\n\
@@ -146,9 +147,10 @@ fn mounts() -> Vec<PathBuf> {
 
 impl Drop for Dir {
     fn drop(&mut self) {
-        let (lazy, chflags, mutable) = match cfg!(target_os = "linux") {
-            true => ("-l", "chattr", "-i"),
-            false => ("-f", "chflags", "nouchg"),
+        let (lazy, chflags, mutable) = if cfg!(target_os = "linux") {
+            ("-l", "chattr", "-i")
+        } else {
+            ("-f", "chflags", "nouchg")
         };
         let mut left = mounts();
         left.retain(|point| point.starts_with(&self.path));
@@ -268,7 +270,9 @@ impl Running {
             .filter(|line| line.contains(": standby") == is_standby)
             .filter_map(|line| {
                 let mut fields = line.split_whitespace();
-                let (pid, parent, comm) = (fields.next()?, fields.next()?, fields.next()?);
+                let pid = fields.next()?;
+                let parent = fields.next()?;
+                let comm = fields.next()?;
                 // On OpenBSD a forked helper keeps the name dfsd, and only its title differs.
                 let is_program = comm == program || line.contains(&format!("dfsd: {program} "));
                 (parent == ppid && is_program).then(|| pid.parse().ok())?

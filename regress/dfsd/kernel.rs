@@ -149,7 +149,8 @@ fn dead_mounts_are_not_unmounted() {
     let dir = Dir::new("stay");
     let options = ["-e", "trace=umount2", "-E", "DFSD_LEAVES_DEAD=1"];
     let options = [&[CHILDREN_TOO][..], &options].concat();
-    let (mnt, file) = (dir.mnt(), dir.mnt().join("file"));
+    let mnt = dir.mnt();
+    let file = dir.mnt().join("file");
     let mut dfsd = start_traced(&dir, &options);
     dfsd.wait_for("serving");
     wait_current(&dir);
@@ -183,7 +184,8 @@ fn mounted_below_a_symbolic_link() {
     let dir = Dir::new("link");
     let link = dir.path.join("link");
     std::os::unix::fs::symlink(&dir.path, &link).expect("symlink");
-    let (mnt, below) = (dir.mnt(), link.join("mnt"));
+    let mnt = dir.mnt();
+    let below = link.join("mnt");
     let text = |path: &std::path::Path| format!("\"{}\"", path.display());
     dir.put("conf", &dir.conf().replace(&text(&mnt), &text(&below)));
     let mut dfsd = start_traced(&dir, &["-e", "trace=mount"]);
@@ -338,7 +340,10 @@ fn device_number_reuse_unmounts_no_other_mount() {
         if call.starts_with("openat(") && string() == "/dev/fuse" {
             devices.open(call.rsplit(" = ").next().expect("a result"));
         } else if call.starts_with("mount(") {
-            let (_, point, _, data) = (string(), string(), string(), string());
+            let _source = string();
+            let point = string();
+            let _kind = string();
+            let data = string();
             let fd = data.split(['=', ',']).nth(1).expect("fd=");
             devices.mount(fd, point);
         } else if call.starts_with("umount2(") && call.ends_with("= 0") {

@@ -193,7 +193,10 @@ fn a_blocked_hook_does_not_block_the_parent() {
     kill(fused, "STOP");
     node.dfsd.signal("HUP");
     wait_until("the fork", || {
-        (node.dfsd.children("dfsd").iter()).any(|pid| !forks.contains(pid))
+        node.dfsd
+            .children("dfsd")
+            .iter()
+            .any(|pid| !forks.contains(pid))
     });
     kill(fused, "KILL");
     let line = node.dfsd.wait_for("hook h: ");

@@ -55,7 +55,8 @@ impl Node {
 
     /// Replaces `program` by a script that runs `commands` and then the real one.
     pub fn install(&self, program: &str, commands: &str) {
-        let (real, path) = (bin().join(program), self.dir.path.join(program));
+        let real = bin().join(program);
+        let path = self.dir.path.join(program);
         let text = format!("#!/bin/sh\n{commands}\nexec '{}' \"$@\"\n", real.display());
         let _ = fs::remove_file(&path);
         copy_program(
@@ -159,7 +160,8 @@ fn unusable_configurations() {
     };
     let taken = TcpListener::bind("127.0.0.1:0").expect("bind");
     let taken = format!("port {}", taken.local_addr().expect("address").port());
-    let (conf, port) = (node.dir.conf(), format!("port {}", node.dir.port));
+    let conf = node.dir.conf();
+    let port = format!("port {}", node.dir.port);
     let peer = format!("{conf}peer 127.0.0.1 {taken} {{ id 2 }}\n");
     for (text, why) in [
         (

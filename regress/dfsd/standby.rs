@@ -105,7 +105,10 @@ fn a_late_successor_leaves_a_dead_mount() {
     let watchdog = node.dfsd.children("watchdog");
     kill(watchdog[0], "KILL");
     wait_until("another watchdog", || {
-        (node.dfsd.children("watchdog").iter()).any(|pid| !watchdog.contains(pid))
+        node.dfsd
+            .children("watchdog")
+            .iter()
+            .any(|pid| !watchdog.contains(pid))
     });
     kill(one(node.dfsd.standbys("fused")), "KILL");
     node.dfsd.wait_for("lost child: standby");
@@ -277,7 +280,8 @@ fn the_parent_looks_up_no_path_without_a_server() {
     restart(&dir);
 
     let calls = fs::read_to_string(trace(&dir)).expect("trace");
-    let (mut awaited, mut outages) = (None, 0);
+    let mut awaited = None;
+    let mut outages = 0;
     let mut is_restarting = false;
     for call in calls.lines() {
         is_restarting |= call.starts_with("execve(") && outages > 0;

@@ -93,7 +93,8 @@ pub trait Client: Sync {
 
     fn get(&self, path: &str) -> Result<Vec<u8>> {
         let file = self.open(path, OFlag::O_RDONLY, 0)?;
-        let (mut bytes, mut buf) = (Vec::new(), vec![0; 1 << 20]);
+        let mut bytes = Vec::new();
+        let mut buf = vec![0; 1 << 20];
         loop {
             match self.read(&file, &mut buf)? {
                 0 => break,
@@ -218,7 +219,8 @@ impl Client for Mount {
     }
 
     fn link(&self, from: &str, to: &str) -> Result<()> {
-        let (from, to) = (self.path(from), self.path(to));
+        let from = self.path(from);
+        let to = self.path(to);
         nix::unistd::linkat(AT_FDCWD, &from, AT_FDCWD, &to, LinkatFlags::empty())
     }
 
@@ -243,18 +245,21 @@ impl Client for Mount {
     }
 
     fn chmod(&self, path: &str, bits: u32) -> Result<()> {
-        let (path, flags) = (self.path(path), FchmodatFlags::FollowSymlink);
+        let path = self.path(path);
+        let flags = FchmodatFlags::FollowSymlink;
         nix::sys::stat::fchmodat(AT_FDCWD, &path, mode(bits), flags)
     }
 
     fn chown(&self, path: &str, uid: u32, gid: u32) -> Result<()> {
-        let (uid, gid) = (Uid::from_raw(uid), Gid::from_raw(gid));
+        let uid = Uid::from_raw(uid);
+        let gid = Gid::from_raw(gid);
         nix::unistd::chown(&self.path(path), Some(uid), Some(gid))
     }
 
     fn utimes(&self, path: &str, atime: (i64, i64), mtime: (i64, i64)) -> Result<()> {
         let [atime, mtime] = [atime, mtime].map(|(sec, nsec)| TimeSpec::new(sec, nsec));
-        let (path, flags) = (self.path(path), UtimensatFlags::FollowSymlink);
+        let path = self.path(path);
+        let flags = UtimensatFlags::FollowSymlink;
         nix::sys::stat::utimensat(AT_FDCWD, &path, &atime, &mtime, flags)
     }
 

@@ -85,7 +85,8 @@ fn dir_attr_answers_getattr_until_invalidated(c: &impl Client) {
     let stat = || {
         raftd.await_invalidations();
         let before = raftd.asked("getattr");
-        let (mtime, want) = (c.fstat(&dir).unwrap().mtime, raftd.attr("d").mtime);
+        let mtime = c.fstat(&dir).unwrap().mtime;
+        let want = raftd.attr("d").mtime;
         assert_eq!(mtime, (want.sec, i64::from(want.nsec)));
         raftd.asked("getattr") - before
     };
@@ -192,7 +193,9 @@ fn open_and_lock_see_the_current_size() {
         options.read(true).write(true).open(m.path("f")).unwrap()
     };
     // Handles from before any remote change use the page cache, and keep filling it.
-    let (old, reader, writer) = (open(), open(), open());
+    let old = open();
+    let reader = open();
+    let writer = open();
     let stop = AtomicBool::new(false);
     thread::scope(|s| {
         let _stop = Stop(&stop);
@@ -321,7 +324,8 @@ fn paths_resolve_to_the_current_inode() {
     make_tree("cur", b"old");
     for i in 0..5 {
         for (name, call) in calls {
-            let (dir, old) = (m.path("cur/a/b"), format!("old.{name}.{i}"));
+            let dir = m.path("cur/a/b");
+            let old = format!("old.{name}.{i}");
             // Fill the kernel's dentry cache.
             fs::metadata(dir.join("f")).unwrap();
             assert!(!dir.join("only").exists());
@@ -373,7 +377,8 @@ fn no_stale_cache_after_invalidations() {
     m.raftd.create("g", b"x");
     for i in 0..500 {
         let mode = 0o600 + i % 64;
-        let (f, g) = (m.path("f"), m.path("g"));
+        let f = m.path("f");
+        let g = m.path("g");
         assert!(f.exists() && g.exists());
         m.raftd.chmod("f", mode);
         m.raftd.rename("g", "h");
@@ -612,7 +617,8 @@ fn truncated_data_is_not_read() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
-    let (bytes, mut buf) = (vec![7; 64 << 10], vec![0; 64 << 10]);
+    let bytes = vec![7; 64 << 10];
+    let mut buf = vec![0; 64 << 10];
     for name in ["here", "there"] {
         m.raftd.create(name, &bytes);
         // O_APPEND gives direct I/O, which ignores the kernel's file size.

@@ -37,7 +37,8 @@ fn below_reclaimed(m: &OpenBsd) -> (u64, OpenFile) {
     for path in ["a", "a/b", "a/b/c"] {
         m.raftd.mkdir(path);
     }
-    let (b, c) = (m.node("a/b").unwrap(), m.open("a/b/c", READ, 0).unwrap());
+    let b = m.node("a/b").unwrap();
+    let c = m.open("a/b/c", READ, 0).unwrap();
     wait_until("the parent is reclaimed", || {
         m.reclaim();
         !m.has_vnode(b) && !m.has_vnode(1)
@@ -113,7 +114,8 @@ fn a_locked_parent_needs_no_pin() {
         return;
     };
     let (b, c) = below_reclaimed(&m);
-    let (in_b, node) = (m.open("a/b", READ, 0).unwrap(), m.raftd.attr("a/b/c").ino.0);
+    let in_b = m.open("a/b", READ, 0).unwrap();
+    let node = m.raftd.attr("a/b/c").ino.0;
     let is_idle = || {
         m.reclaim();
         !m.has_vnode(1)
@@ -207,10 +209,8 @@ fn exchanged_directories_do_not_deadlock() {
     };
     m.raftd.mkdir("a");
     m.raftd.mkdir("a/b");
-    let (a, b) = (
-        m.open("a", READ, 0).unwrap(),
-        m.open("a/b", READ, 0).unwrap(),
-    );
+    let a = m.open("a", READ, 0).unwrap();
+    let b = m.open("a/b", READ, 0).unwrap();
     let [in_a, in_b] = ["a", "a/b"].map(|path| m.raftd.attr(path).ino.0);
     thread::scope(|s| {
         let _lock = m.lock(in_b);
@@ -285,7 +285,8 @@ fn dotdot_to_a_reclaimed_vnode() {
     m.keep_vnodes();
     m.mkdir("d", 0o755).unwrap();
     m.mkdir("d/e", 0o755).unwrap();
-    let (d, e) = (m.node("d").unwrap(), m.open("d/e", READ, 0).unwrap());
+    let d = m.node("d").unwrap();
+    let e = m.open("d/e", READ, 0).unwrap();
     let in_d = m.open("d", READ, 0).unwrap();
     m.mkdir("d/e/f", 0o755).unwrap();
     let f = m.open("d/e/f", READ, 0).unwrap();
@@ -376,7 +377,8 @@ fn new_directories_need_no_pin() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
-    let (mut path, mut depth) = (String::from("0"), 0);
+    let mut path = String::from("0");
+    let mut depth = 0;
     wait_until("40 directories in each other", || {
         m.mkdir(&path, 0o755).unwrap();
         depth += 1;
@@ -396,7 +398,8 @@ fn dotdot_after_a_rename() {
     for path in ["x", "x/y", "z"] {
         m.mkdir(path, 0o755).unwrap();
     }
-    let (x, z) = (m.node("x").unwrap(), m.node("z").unwrap());
+    let x = m.node("x").unwrap();
+    let z = m.node("z").unwrap();
     let y = m.open("x/y", READ, 0).unwrap();
     let leads_to = |parent| wait_until("the way up", || m.up(&y) == Ok(parent));
     leads_to(x);

@@ -121,7 +121,8 @@ fn a_failed_write_is_reported_once() {
             .open(m.path("f"))
             .unwrap()
     };
-    let (f, other) = (open(), open());
+    let f = open();
+    let other = open();
 
     m.raftd.set_mode(Mode::Refuse(FsError::NoSpace));
     f.write_all_at(b"new", 0).unwrap();

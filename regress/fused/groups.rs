@@ -71,7 +71,8 @@ impl Fixture {
         // The echo shows that the IDs are set.
         process.stdin.as_mut()?.write_all(b"x").unwrap();
         process.stdout.as_mut()?.read_exact(&mut [0]).unwrap();
-        let (cred, thread) = (USER, process.id());
+        let cred = USER;
+        let thread = process.id();
         Some(Fixture {
             m,
             process,
@@ -171,9 +172,11 @@ fn touch_is_checked_against_the_group_of_the_file() {
 #[test]
 fn unknown_groups_grant_nothing() {
     let Some(mut t) = Fixture::new() else { return };
-    let (other_uid, other_gid) = (Cred { uid: 7, ..USER }, Cred { gid: 7, ..USER });
+    let other_uid = Cred { uid: 7, ..USER };
+    let other_gid = Cred { gid: 7, ..USER };
     for (cred, thread) in [(other_uid, t.thread), (other_gid, t.thread), (USER, 0)] {
-        (t.cred, t.thread) = (cred, thread);
+        t.cred = cred;
+        t.thread = thread;
         t.file(cred.uid, FOREIGN, 0o644);
         assert_eq!(t.setattr(SET_GID, WEB), Err(Errno::EPERM));
         assert_eq!(t.setattr(SET_GID, cred.gid), Ok(cred.gid));

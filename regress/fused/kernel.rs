@@ -235,11 +235,10 @@ impl Device {
         let (answer, receiver) = channel();
         let mut state = self.state();
         let unique = state.unique();
-        match state.dead {
-            true => answer.send(Err(Errno::ENXIO)).unwrap(),
-            false => {
-                state.callers.insert(unique, Caller { op, size, answer });
-            }
+        if state.dead {
+            answer.send(Err(Errno::ENXIO)).unwrap();
+        } else {
+            state.callers.insert(unique, Caller { op, size, answer });
         }
         (unique, receiver)
     }
@@ -371,7 +370,8 @@ impl Device {
         if message.len() < OUT_HEADER {
             return state.rejected.push(format!("{} bytes", message.len()));
         }
-        let (len, error) = (u32_at(message, 0) as usize, u32_at(message, 4) as i32);
+        let len = u32_at(message, 0) as usize;
+        let error = u32_at(message, 4) as i32;
         let unique = u64_at(message, 8);
         if unique == 0 {
             state.notified += 1;

@@ -227,7 +227,8 @@ pub fn openbsd(options: Options) -> Option<OpenBsd> {
     }
     let (device, theirs) = Device::new();
     let init = device.init();
-    let (dir, (paths, lookups)) = (directory(), socketpair().unwrap());
+    let dir = directory();
+    let (paths, lookups) = socketpair().unwrap();
     let session = supervise(&dir, &theirs, options);
     let first = Session::first(&session);
     let (mut fused, raftd) = Fused::start(dir, theirs, Some(lookups), first, options);
@@ -283,8 +284,8 @@ impl Fused {
                 raftd.clone()
             }
             _ => {
-                let (caches_names, gets_ttls) =
-                    (lookups.is_none(), !options.strict && !options.dirty);
+                let caches_names = lookups.is_none();
+                let gets_ttls = !options.strict && !options.dirty;
                 MockRaftd::new(control, bulk, dir.join("backing"), caches_names, gets_ttls)
             }
         };
@@ -438,7 +439,8 @@ impl OpenBsd {
         self.device.allow_repeated_reply();
         let (device, saved_state, options) = self.session.as_ref().unwrap();
         let session = Session::Successor(saved_state, self.raftd.clone());
-        let (device, (paths, lookups)) = (device.try_clone().unwrap(), socketpair().unwrap());
+        let device = device.try_clone().unwrap();
+        let (paths, lookups) = socketpair().unwrap();
         let dir = std::mem::take(&mut self.fused.dir);
         self.fused = Fused::start(dir, device, Some(lookups), session, *options).0;
         self.lookups = self.simulated.start_lookup_process(paths);

@@ -346,7 +346,8 @@ fn handles_of_other_files() {
     };
     m.put("f", &[1; 5000]).unwrap();
     m.put("g", &[2; 5000]).unwrap();
-    let (f, g) = (m.node("f").unwrap(), m.node("g").unwrap());
+    let f = m.node("f").unwrap();
+    let g = m.node("g").unwrap();
     let opened = |op: Op, node: u64, flags: u32| {
         u64_at(&m.device.call(op, node, 0, &u32s(&[flags, 0])).unwrap(), 0)
     };

@@ -57,7 +57,8 @@ fn pattern(len: usize) -> Vec<u8> {
 /// Reads a whole file in small blocks, as stdio(3) does.
 fn read_small(m: &OpenBsd, path: &str) -> Vec<u8> {
     let f = m.open(path, READ, 0).unwrap();
-    let (mut bytes, mut buf) = (Vec::new(), [0; BLOCK]);
+    let mut bytes = Vec::new();
+    let mut buf = [0; BLOCK];
     loop {
         match m.read(&f, &mut buf).unwrap() {
             0 => break,
@@ -222,7 +223,8 @@ fn compare(m: &OpenBsd, paths: &[String], step: &str) {
             assert_eq!(fails(m.stat(path)), Errno::ENOENT, "{step}: {path}");
             continue;
         }
-        let (st, attr) = (m.stat(path).unwrap(), m.raftd.attr(path));
+        let st = m.stat(path).unwrap();
+        let attr = m.raftd.attr(path);
         let told = (st.ino, st.size, st.mode, st.nlink);
         let is = (attr.ino.0, attr.size, attr.mode, u64::from(attr.nlink));
         assert_eq!(told, is, "{step}: {path}");
@@ -236,7 +238,8 @@ fn compare(m: &OpenBsd, paths: &[String], step: &str) {
         }
     }
     for dir in ["", "d"] {
-        let (st, attr) = (m.stat(dir).unwrap(), m.raftd.attr(dir));
+        let st = m.stat(dir).unwrap();
+        let attr = m.raftd.attr(dir);
         assert_eq!(st.mtime.1, i64::from(attr.mtime.nsec), "{step}: {dir}");
     }
 }
@@ -260,10 +263,13 @@ fn random_local_and_remote_changes() {
         if i == 1000 {
             m.keep_vnodes();
         }
-        let (path, to) = (&paths[next(5) as usize], &paths[next(5) as usize]);
+        let path = &paths[next(5) as usize];
+        let to = &paths[next(5) as usize];
         let there = m.raftd.is_there(path);
-        let (size, byte) = (next(9000), vec![i as u8; 1 + next(300) as usize]);
-        let (what, ours) = (next(6), next(2) == 0);
+        let size = next(9000);
+        let byte = vec![i as u8; 1 + next(300) as usize];
+        let what = next(6);
+        let ours = next(2) == 0;
         let step = format!("step {i}: {what} {path} {to} {size}, by us: {ours}");
         match (what, ours) {
             (0, true) if !there => m.put(path, &byte).unwrap(),
@@ -302,12 +308,15 @@ fn attributes_reflect_local_changes() {
         return;
     };
     m.mkdir("d", 0o755).unwrap();
-    let (mut dir, mut root) = (m.stat("d").unwrap(), m.stat("").unwrap());
+    let mut dir = m.stat("d").unwrap();
+    let mut root = m.stat("").unwrap();
     let mut changed = |what: &str, dir_changes: bool, root_changes: bool| {
-        let (d, r) = (m.stat("d").unwrap(), m.stat("").unwrap());
+        let d = m.stat("d").unwrap();
+        let r = m.stat("").unwrap();
         assert_eq!(d != dir, dir_changes, "{what}: d");
         assert_eq!(r != root, root_changes, "{what}: root");
-        (dir, root) = (d, r);
+        dir = d;
+        root = r;
     };
     m.put("d/f", b"1").unwrap();
     changed("create", true, false);
@@ -365,7 +374,8 @@ fn a_new_vnode_has_attributes() {
             let entry = m.device.call(Op::Lookup, 1, 0, name.as_bytes());
             u64_at(&entry.unwrap(), 0)
         };
-        let (gone, late) = (look("gone\0"), look("late\0"));
+        let gone = look("gone\0");
+        let late = look("late\0");
         m.raftd.unlink("gone");
         m.raftd.chmod("late", 0o600);
         m.raftd.await_invalidations();
@@ -465,7 +475,8 @@ fn io_works_with_any_file_handle() {
 
     // Opens with the same access mode share a handle.  All handles are released at the last close.
     let opens = m.device.sent(Op::Open);
-    let (f, g) = (m.open("f", BOTH, 0).unwrap(), m.open("f", BOTH, 0).unwrap());
+    let f = m.open("f", BOTH, 0).unwrap();
+    let g = m.open("f", BOTH, 0).unwrap();
     let h = m.open("f", READ, 0).unwrap();
     assert_eq!(m.device.sent(Op::Open) - opens, 2);
     let releases = m.device.sent(Op::Release);
@@ -487,7 +498,8 @@ fn a_failed_write_is_reported_to_its_possible_writers() {
         return;
     };
     m.put("f", b"old bytes").unwrap();
-    let (f, other) = (m.open("f", BOTH, 0).unwrap(), m.open("f", BOTH, 0).unwrap());
+    let f = m.open("f", BOTH, 0).unwrap();
+    let other = m.open("f", BOTH, 0).unwrap();
     m.raftd.set_mode(Mode::Refuse(FsError::NoSpace));
     assert_eq!(m.pwrite(&f, b"new", 0), Ok(3));
     // The two opens share a handle, so only the first fsync gets the error.
@@ -514,10 +526,8 @@ fn the_first_open_determines_o_sync() {
         (WRITE | OFlag::O_SYNC, WRITE),
         (WRITE, WRITE | OFlag::O_SYNC),
     ] {
-        let (f, g) = (
-            m.open("f", first, 0).unwrap(),
-            m.open("f", second, 0).unwrap(),
-        );
+        let f = m.open("f", first, 0).unwrap();
+        let g = m.open("f", second, 0).unwrap();
         m.raftd.set_mode(Mode::Refuse(FsError::NoSpace));
         if first.contains(OFlag::O_SYNC) {
             assert_eq!(m.pwrite(&g, b"new", 0), Err(Errno::ENOSPC));
@@ -539,7 +549,8 @@ fn a_forgotten_inode_is_usable_but_not_cached() {
     };
     m.mkdir("d", 0o755).unwrap();
     m.put("d/f", b"text").unwrap();
-    let (d, f) = (m.node("d").unwrap(), m.node("d/f").unwrap());
+    let d = m.node("d").unwrap();
+    let f = m.node("d/f").unwrap();
     m.link("d/f", "l").unwrap();
     m.reclaim();
     // Had the LINK counted as a lookup, the inode would stay cached forever.
@@ -618,7 +629,8 @@ fn touch_by_a_non_owner() {
         let st = m.stat("f").unwrap();
         (st.atime, st.mtime) != (atime, mtime)
     };
-    let (recent, old) = ((now - 2, 123_456_789), (now - 3600, 123_456_789));
+    let recent = (now - 2, 123_456_789);
+    let old = (now - 3600, 123_456_789);
     assert!(!touched(&m, recent, recent), "by the owner");
     m.simulated.uid = 1000;
     assert!(touched(&m, recent, recent));
@@ -631,7 +643,8 @@ fn a_revoked_backing_file_is_given_up() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
-    let (data, mut buf) = (pattern(4 * MEGABYTE), [0; BLOCK]);
+    let data = pattern(4 * MEGABYTE);
+    let mut buf = [0; BLOCK];
     m.raftd.create("f", &data);
     let f = m.open("f", READ, 0).unwrap();
     m.pread(&f, &mut buf, 0).unwrap();
@@ -654,7 +667,8 @@ fn all_calls_fail_when_fused_dies() {
     m.put("f", b"text").unwrap();
     let f = m.open("f", READ, 0).unwrap();
     m.raftd.set_mode(Mode::Silent);
-    let (simulated, fused) = (&m.simulated, &mut m.fused);
+    let simulated = &m.simulated;
+    let fused = &mut m.fused;
     thread::scope(|s| {
         let waiting = s.spawn(|| simulated.stat("unknown"));
         wait_until("it is asked", || simulated.raftd.asked("lookup") >= 1);
@@ -730,7 +744,8 @@ fn readdir_replies_fit_the_buffer() {
     };
     for (len, buffer) in [(1, 4096), (8, 280), (9, 4096), (128, 1000), (255, 280)] {
         m.simulated.dir_buffer = buffer;
-        let (dir, names) = (format!("d{len}"), 1 + 30_000 / (25 + len));
+        let dir = format!("d{len}");
+        let names = 1 + 30_000 / (25 + len);
         m.mkdir(&dir, 0o755).unwrap();
         let mut made = Vec::new();
         for k in 0..names.min(26 * len * len) {
@@ -780,7 +795,8 @@ fn replies_are_serialized() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
-    let (trace, pid) = (m.fused.dir.join("trace"), m.fused.child.id().to_string());
+    let trace = m.fused.dir.join("trace");
+    let pid = m.fused.child.id().to_string();
     let mut strace = Command::new("strace");
     strace.args(["-f", "-qq", "-e", "trace=writev"]);
     strace.args(["-e", "inject=writev:delay_enter=1000", "-p", &pid, "-o"]);
@@ -808,7 +824,8 @@ fn replies_are_serialized() {
     strace.wait().unwrap();
 
     let text = fs::read_to_string(&trace).unwrap();
-    let (mut threads, mut under_way) = (BTreeSet::new(), None);
+    let mut threads = BTreeSet::new();
+    let mut under_way = None;
     for line in text.lines() {
         let thread = line.split_whitespace().next();
         threads.insert(thread);

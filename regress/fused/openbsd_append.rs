@@ -62,7 +62,8 @@ fn other_writes_stay_at_their_offsets() {
     assert_eq!(m.pwrite(&alone, b"a", 4), Ok(1));
     m.close(alone).unwrap();
 
-    let (_log, other) = (m.open("log", APPEND, 0), m.open("log", WRITE, 0).unwrap());
+    let _log = m.open("log", APPEND, 0);
+    let other = m.open("log", WRITE, 0).unwrap();
     assert_eq!(m.write(&other, b"b"), Ok(1));
     m.close(other).unwrap();
     assert_eq!(m.raftd.contents("log"), b"b234a678");

@@ -145,7 +145,8 @@ fn names_and_directories(c: &impl Client) {
         let found = all.into_iter().find(|(n, _)| n == name);
         found.map(|(_, ino)| ino)
     };
-    let (here, d) = (c.readdir("").unwrap(), c.readdir("d").unwrap());
+    let here = c.readdir("").unwrap();
+    let d = c.readdir("d").unwrap();
     assert_eq!(found("d", here), Some(c.stat("d").unwrap().ino));
     assert_eq!(found(".", d.clone()), Some(c.stat("d").unwrap().ino));
     assert_eq!(found("..", d), Some(c.stat("").unwrap().ino));
@@ -224,7 +225,8 @@ fn attributes(c: &impl Client) {
     assert_eq!((st.uid, st.gid), (12, 34));
     assert_eq!(st.mode & 0o7777, 0o711, "chown takes away set-user-id");
 
-    let (before, after) = ((-101, 750_000_000), (1_000_000_000, 5));
+    let before = (-101, 750_000_000);
+    let after = (1_000_000_000, 5);
     c.utimes("f", before, after).unwrap();
     let st = c.stat("f").unwrap();
     assert_eq!((st.atime, st.mtime), (before, after));
@@ -344,7 +346,8 @@ fn renames_with_flags() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
-    let (a, b) = (m.path("a"), m.path("b"));
+    let a = m.path("a");
+    let b = m.path("b");
     fs::write(&a, b"a").unwrap();
     fs::write(&b, b"b").unwrap();
     let rename = |flags| renameat2(AT_FDCWD, &a, AT_FDCWD, &b, flags);
@@ -383,7 +386,8 @@ fn a_lost_lock_fails_its_handle_and_fences_its_process() {
     m.raftd.lose_locks();
     m.raftd.drain();
     let errno = |e: std::io::Error| e.raw_os_error();
-    let (mut buf, eio) = ([0], Some(Errno::EIO as i32));
+    let mut buf = [0];
+    let eio = Some(Errno::EIO as i32);
     assert_eq!(errno(lock.read_at(&mut buf, 0).unwrap_err()), eio);
     assert_eq!(errno(lock.write_at(b"z", 0).unwrap_err()), eio);
     assert_eq!(errno(lock.sync_all().unwrap_err()), eio);
@@ -574,10 +578,8 @@ fn fallocate_and_holes() {
     let mut bytes = vec![0; 10_000];
     // Fill the page cache.
     f.read_exact_at(&mut bytes, 0).unwrap();
-    let (keep, punch) = (
-        FallocateFlags::FALLOC_FL_KEEP_SIZE,
-        FallocateFlags::FALLOC_FL_PUNCH_HOLE,
-    );
+    let keep = FallocateFlags::FALLOC_FL_KEEP_SIZE;
+    let punch = FallocateFlags::FALLOC_FL_PUNCH_HOLE;
     fallocate(&f, keep | punch, 4000, 200).unwrap();
     f.read_exact_at(&mut bytes, 0).unwrap();
     let mut want = vec![1; 10_000];

@@ -273,7 +273,8 @@ impl MockRaftd {
             .for_each(|reader| reader.join().unwrap());
         let mut state = self.state();
         state.inodes.values_mut().for_each(|inode| inode.opens = 0);
-        (state.mode, state.is_resumed) = (Mode::Apply, false);
+        state.mode = Mode::Apply;
+        state.is_resumed = false;
         (state.lost, state.held, state.deferred) = Default::default();
         let [control, bulk] =
             [(&self.control, control), (&self.bulk, bulk)].map(|(old, socket)| {
@@ -428,10 +429,8 @@ impl MockRaftd {
 
     fn answer(&self, state: &mut State, id: ReqId, cred: Cred, op: FsOp, data: &[u8]) {
         let mut bytes = Vec::new();
-        let (spills, opens) = (
-            matches!(op, FsOp::Write { .. }),
-            matches!(op, FsOp::Open { .. }),
-        );
+        let spills = matches!(op, FsOp::Write { .. });
+        let opens = matches!(op, FsOp::Open { .. });
         let result = state.apply(cred, &op, data, &mut bytes);
         if let Some(ino) = state.orphan.take() {
             self.send(&RaftdToFused::Orphan { ino }, None, &[]);
@@ -776,7 +775,10 @@ impl MockRaftd {
         }
         match &mut state.withheld {
             Some(withheld) => withheld.extend(messages.take()),
-            None => (messages.take().iter()).for_each(|msg| self.send(msg, None, &[])),
+            None => messages
+                .take()
+                .iter()
+                .for_each(|msg| self.send(msg, None, &[])),
         }
         if let Ok(FsRep::Written { .. }) = &rep {
             // A remote write can move inline data to a backing file.
@@ -953,7 +955,8 @@ impl MockRaftd {
     /// Invalidates a new name, but not the inode of its directory.
     pub fn inval_new_name(&self, path: &str) {
         let (parent, name) = self.split(path);
-        let (lost, index) = (None, self.state().index);
+        let lost = None;
+        let index = self.state().index;
         let inval = RaftdToFused::InvalEntry {
             parent,
             name,
@@ -976,9 +979,10 @@ impl MockRaftd {
 
     /// The file's attributes, or the defaults if it does not exist.
     pub fn attr_or(&self, path: &str) -> Attr {
-        match self.is_there(path) {
-            true => self.attr(path),
-            false => Attr::default(),
+        if self.is_there(path) {
+            self.attr(path)
+        } else {
+            Attr::default()
         }
     }
 
@@ -1627,9 +1631,10 @@ impl State {
                 kill_priv,
                 ..
             } => {
-                let offset = match append {
-                    true => self.get(*ino)?.attr.size,
-                    false => *offset,
+                let offset = if *append {
+                    self.get(*ino)?.attr.size
+                } else {
+                    *offset
                 };
                 if *kill_priv != KillPriv::No {
                     self.get_mut(*ino)?.attr.mode &= !(S_ISUID | S_ISGID);

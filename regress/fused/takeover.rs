@@ -93,7 +93,8 @@ fn an_inherited_getattr_waits_for_its_pin() {
     };
     m.raftd.set_ttl(SHORT_TTL);
     m.raftd.mkdir("d");
-    let (kernel, dir) = (m.simulated.clone(), m.open("d", READ, 0).unwrap());
+    let kernel = m.simulated.clone();
+    let dir = m.open("d", READ, 0).unwrap();
     m.raftd.chmod("d", 0o700);
     m.raftd.await_invalidations();
     crate::wait_until("the root is reclaimed", || {
@@ -151,11 +152,9 @@ fn readers_see_no_error_wherever_fused_dies() {
         m.raftd.mkdir(path);
     }
     m.raftd.create("a/b/c/f", b"text");
-    let (kernel, is_done, rounds) = (
-        m.simulated.clone(),
-        AtomicBool::new(false),
-        AtomicU64::new(0),
-    );
+    let kernel = m.simulated.clone();
+    let is_done = AtomicBool::new(false);
+    let rounds = AtomicU64::new(0);
     let a = kernel.node("a").unwrap();
     thread::scope(|s| {
         let read = || {

@@ -130,7 +130,8 @@ struct Attr(Vec<u8>);
 impl Attr {
     /// Decodes the attributes at offset `at` of a reply.
     fn stat(&self, at: usize) -> Stat {
-        let (a, long) = (&self.0[at..], |n| u64_at(&self.0, at + n));
+        let a = &self.0[at..];
+        let long = |n| u64_at(&self.0, at + n);
         Stat {
             ino: long(0),
             size: long(8),
@@ -224,7 +225,9 @@ impl Vnodes {
 
 impl OpenFile {
     fn found(&self) -> Found {
-        let (node, kind, vnode) = (self.node, self.kind, self.vnode.clone());
+        let node = self.node;
+        let kind = self.kind;
+        let vnode = self.vnode.clone();
         Found { node, kind, vnode }
     }
 
@@ -359,7 +362,8 @@ impl Simulated {
         // The kernel does not sleep between the unlock and taking this reference.
         let known = self.vnodes.table.lock().unwrap().get(&parent).cloned();
         drop(lock);
-        let (is_known, _lock) = (known.is_some(), self.lock(parent));
+        let is_known = known.is_some();
+        let _lock = self.lock(parent);
         let found = self.found(parent, S_IFDIR)?;
         found.vnode.lock().unwrap().nlookup -= 1;
         if !is_known {
@@ -405,15 +409,14 @@ impl Simulated {
     pub fn start_lookup_process(&self, socket: OwnedFd) -> UnixStream {
         let mut socket = UnixStream::from(socket);
         socket.set_nonblocking(false).unwrap();
-        let (kernel, copy) = (
-            Simulated {
-                uid: 0,
-                ..self.clone()
-            },
-            socket.try_clone().unwrap(),
-        );
+        let kernel = Simulated {
+            uid: 0,
+            ..self.clone()
+        };
+        let copy = socket.try_clone().unwrap();
         std::thread::spawn(move || {
-            let (mut open, mut bytes) = (HashMap::<_, OpenFile>::new(), [0; REQUEST_LEN]);
+            let mut open = HashMap::<_, OpenFile>::new();
+            let mut bytes = [0; REQUEST_LEN];
             while socket.read_exact(&mut bytes).is_ok() {
                 match Request::decode(bytes) {
                     Request::Close(dir) => drop(open.remove(&dir)),
@@ -508,7 +511,8 @@ impl Simulated {
         let mut body = u32s(&[valid, 0]);
         body.extend(u64s(&[0, set.size, 0]));
         body.extend(u64s(&[set.atime.0 as u64, set.mtime.0 as u64, 0]));
-        let (atime, mtime) = (set.atime.1 as u32, set.mtime.1 as u32);
+        let atime = set.atime.1 as u32;
+        let mtime = set.mtime.1 as u32;
         body.extend(u32s(&[atime, mtime, 0, set.mode, 0]));
         body.extend(u32s(&[set.uid, set.gid, 0]));
         self.call(Op::Setattr, node, &body).map(drop)
@@ -534,9 +538,10 @@ impl Simulated {
         between: impl FnOnce(),
     ) -> Result<usize> {
         let _lock = self.lock(file.node);
-        let offset = match file.append {
-            true => self.getattr(file.node)?.size,
-            false => file.offset.load(Ordering::Relaxed),
+        let offset = if file.append {
+            self.getattr(file.node)?.size
+        } else {
+            file.offset.load(Ordering::Relaxed)
         };
         between();
         let n = self.pwrite(file, bytes, offset)?;
@@ -597,8 +602,10 @@ impl Simulated {
         mut then: impl FnMut(&str),
     ) -> Result<Vec<(String, u64)>> {
         let dir = self.open_node(self.at(path)?, OFlag::O_RDONLY)?;
-        let (node, fh) = (dir.node, dir.fh());
-        let (mut names, mut next) = (Vec::new(), 0);
+        let node = dir.node;
+        let fh = dir.fh();
+        let mut names = Vec::new();
+        let mut next = 0;
         loop {
             let mut body = u64s(&[fh, next]);
             body.extend(u32s(&[self.dir_buffer as u32, 0, 0, 0, 0, 0]));
@@ -608,7 +615,8 @@ impl Simulated {
             if bytes.is_empty() {
                 break;
             }
-            let (mut at, mut room) = (0, self.dir_buffer);
+            let mut at = 0;
+            let mut room = self.dir_buffer;
             while at < bytes.len() {
                 let len = u32_at(&bytes, at + 16) as usize;
                 // `struct dirent` adds a NUL to the name.

@@ -148,7 +148,8 @@ fn key_pair(samples: &mut Samples) {
 /// Ed25519 is deterministic, so the sample also fixes the bytes that a certificate signs.
 fn chain(samples: &mut Samples) {
     let dir = Dir::new("golden");
-    let (store, path) = (store(&dir.0), dir.0.join("chain"));
+    let store = store(&dir.0);
+    let path = dir.0.join("chain");
     let identity = Identity {
         store: 0xa4,
         key: [4; 32],
@@ -166,7 +167,8 @@ fn chain(samples: &mut Samples) {
 
 fn rekey(samples: &mut Samples) {
     let dir = Dir::new("golden");
-    let (old, new) = (PublicKey([3; 32]), PublicKey([4; 32]));
+    let old = PublicKey([3; 32]);
+    let new = PublicKey([4; 32]);
     let lineage = Lineage::default().extended(&pkcs8(), new).unwrap();
     key::save(&dir.0, &pkcs8(), lineage.as_bytes()).unwrap();
     assert_eq!(
@@ -203,7 +205,8 @@ fn log(samples: &mut Samples) {
 
 fn block_checksums(samples: &mut Samples) {
     let dir = Dir::new("golden");
-    let (store, ino) = (store(&dir.0), InodeNo(0x1abc));
+    let store = store(&dir.0);
+    let ino = InodeNo(0x1abc);
     let sums = [b"a", b"b", b"c"].map(|block| common::checksum::block_checksum(block));
     store.set_checksums(ino, 15, &sums).unwrap();
     let view = store.meta().read();

@@ -97,10 +97,8 @@ async fn check_frame(samples: &mut Samples, session: &mut Session, mut conn: Con
         op: Op::Nop,
         payload: Payload::new(bytes.into()),
     };
-    let (id, msg) = (
-        RequestId(0x0a0b),
-        PeerMsg::Propose(vec![proposal("ab"), proposal("c")]),
-    );
+    let id = RequestId(0x0a0b);
+    let msg = PeerMsg::Propose(vec![proposal("ab"), proposal("c")]);
     let mut frame = vec![0; 12 + postcard::to_stdvec(&msg).unwrap().len() + 3];
     conn.writer.write(id, msg).await.unwrap();
     session.stream.read_exact(&mut frame).await.unwrap();
@@ -117,7 +115,8 @@ async fn check_frame(samples: &mut Samples, session: &mut Session, mut conn: Con
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hello_and_frames() {
     let mut samples = Samples::open("handshake.ok");
-    let (dir, client_dir) = (Dir::new("golden"), Dir::new("golden"));
+    let dir = Dir::new("golden");
+    let client_dir = Dir::new("golden");
     let conf = Conf {
         cluster: "test".into(),
         node: NodeId(2),

@@ -53,7 +53,10 @@ fn variation(mut op: Op) -> Option<Op> {
         Op::Setattr { set, .. } => *set = SetAttr::default(),
         Op::SetXattr { name, .. } | Op::RemoveXattr { name, .. } => *name = ACL_ACCESS.into(),
         Op::Unlink { name, .. } | Op::Rmdir { name, .. } => *name = "db-wal".into(),
-        Op::Rename { name, how, .. } => (*name, *how) = ("db-wal".into(), RenameHow::Exchange),
+        Op::Rename { name, how, .. } => {
+            *name = "db-wal".into();
+            *how = RenameHow::Exchange;
+        }
         Op::Lock { request, .. } | Op::UserLock { request, .. } => request.range = LockRange::EXEC,
         _ => return None,
     }

@@ -67,7 +67,8 @@ impl Log {
                 acked,
             }
         });
-        let (sec, nsec) = (1_700_000_000 + self.index as i64, 7);
+        let sec = 1_700_000_000 + self.index as i64;
+        let nsec = 7;
         Command {
             origin,
             time: Time { sec, nsec },
@@ -111,7 +112,8 @@ impl Log {
             if now.get(key) != self.records.get(key) {
                 self.tags.insert(key[0]);
                 let value = now.get(key).map(|value| format!("={}", hex(value)));
-                let (tag, rest) = (key[0] as char, hex(&key[1..]));
+                let tag = key[0] as char;
+                let rest = hex(&key[1..]);
                 changes.push(format!("{tag}{rest}{}", value.unwrap_or_default()));
             }
         }
@@ -135,7 +137,8 @@ impl Log {
     }
 
     fn start(&mut self, node: u64, nonce: u64) -> SessionId {
-        let (node, lease) = (NodeId(node), LEASE);
+        let node = NodeId(node);
+        let lease = LEASE;
         SessionId(self.leader(Op::StartSession { node, nonce, lease }))
     }
 
@@ -215,7 +218,9 @@ fn set_xattr(ino: InodeNo, name: &[u8]) -> Op {
 }
 
 fn names(log: &mut Log, s: SessionId) {
-    let (parent, cred, check) = (ROOT, CRED, CHECK);
+    let parent = ROOT;
+    let cred = CRED;
+    let check = CHECK;
     let ino = log.file(s, "file");
     log.by(s, mkdir("dir"));
     let dir = log.lookup(ROOT, "dir");
@@ -284,7 +289,8 @@ fn contents(log: &mut Log, s: SessionId) {
 }
 
 fn attributes(log: &mut Log, s: SessionId) {
-    let (ino, check) = (log.file(s, "attributes"), CHECK);
+    let ino = log.file(s, "attributes");
+    let check = CHECK;
     let set = SetAttr {
         mode: Some(0o6755),
         uid: Some(11),
@@ -312,7 +318,9 @@ fn attributes(log: &mut Log, s: SessionId) {
 }
 
 fn quotas(log: &mut Log, s: SessionId) {
-    let (dir, bytes, inodes) = (log.lookup(ROOT, "dir"), Some(1 << 40), Some(1 << 30));
+    let dir = log.lookup(ROOT, "dir");
+    let bytes = Some(1 << 40);
+    let inodes = Some(1 << 30);
     let set_quota = |ino| Op::SetQuota { ino, bytes, inodes };
     log.by(s, set_quota(ROOT));
     let tree = TreeNo(log.by(s, set_quota(dir)));
@@ -323,7 +331,9 @@ fn quotas(log: &mut Log, s: SessionId) {
 }
 
 fn locks(log: &mut Log, s: SessionId, other: SessionId) {
-    let (ino, mount, range) = (log.file(s, "locked"), 5, LockRange::WHOLE);
+    let ino = log.file(s, "locked");
+    let mount = 5;
+    let range = LockRange::WHOLE;
     let lock = |owner, kind| {
         let wish = LockRequest {
             owner,
@@ -414,7 +424,9 @@ fn members(log: &mut Log) {
         key: [n; 32],
         addr: ([192, 0, 2, n], 7400).into(),
     };
-    let (node, token, least) = (NodeId(1), [9; 32], NodeId(1));
+    let node = NodeId(1);
+    let token = [9; 32];
+    let least = NodeId(1);
     log.leader(Op::SetClusterVersion(15));
     let introduce = Op::UpdateMember {
         node,
@@ -433,7 +445,8 @@ fn members(log: &mut Log) {
         min_id: least,
     };
     log.leader(join);
-    let (second, role) = (NodeId(2), MemberRole::Voter);
+    let second = NodeId(2);
+    let role = MemberRole::Voter;
     log.leader(Op::SetRole { node: second, role });
     let rejoin = Op::Rejoin {
         node: second,
@@ -441,16 +454,19 @@ fn members(log: &mut Log) {
         min_id: least,
     };
     log.leader(rejoin);
-    let (store, step) = (0x1001, ReplaceStep::Leaving);
+    let store = 0x1001;
+    let step = ReplaceStep::Leaving;
     log.leader(Op::ReplaceStore { node, store, step });
-    let (last, lost) = (log.index, vec![(second, 0x1002)]);
+    let last = log.index;
+    let lost = vec![(second, 0x1002)];
     log.leader(Op::Recover { node, last, lost });
 }
 
 /// The rules of cluster version 16.
 fn revocation(log: &mut Log) {
     log.leader(Op::SetClusterVersion(16));
-    let (s, other) = (log.start(1, 3), log.start(4, 1));
+    let s = log.start(1, 3);
+    let other = log.start(4, 1);
     let file = log.file(s, "delegated");
     let scope = InodeSet::of([ROOT, file]);
     let hold = log.by(s, Op::AcquirePartial { scope });
@@ -469,7 +485,8 @@ fn revocation(log: &mut Log) {
 }
 
 fn overwrites(log: &mut Log) {
-    let (node, s) = (NodeId(1), log.start(1, 9));
+    let node = NodeId(1);
+    let s = log.start(1, 9);
     let ino = log.file(s, "overwritten");
     let limit = Some(300);
     log.leader(Op::OverwriteLimit { node, limit });
@@ -481,7 +498,8 @@ fn snapshots(log: &mut Log) {
     let s = log.start(1, 11);
     let ino = log.file(s, "kept");
     log.entry(Some(s), write(ino, WriteAt::Offset(0)), &[1; 5000]);
-    let (period, keep) = (3600, 24);
+    let period = 3600;
+    let keep = 24;
     log.leader(Op::SetSchedule(Schedule { period, keep }));
     let take = |name: &str, kind, pin| Op::TakeSnapshot {
         name: name.into(),
@@ -490,10 +508,13 @@ fn snapshots(log: &mut Log) {
     };
     let first = log.by(s, take("first", SnapshotKind::Scheduled { period }, None));
     let id = log.by(s, take("second", SnapshotKind::Temporary, Some(3)));
-    let (start, end) = (0, 5000);
+    let start = 0;
+    let end = 5000;
     log.by(s, Op::CopyExtents { ino, start, end });
     log.entry(Some(s), write(ino, WriteAt::Offset(1)), &[2; 5000]);
-    let (parent, name, check) = (InodeNo::ROOT, b"kept".to_vec(), PermCheck::Kernel);
+    let parent = InodeNo::ROOT;
+    let name = b"kept".to_vec();
+    let check = PermCheck::Kernel;
     log.by(
         s,
         Op::Unlink {
@@ -503,7 +524,8 @@ fn snapshots(log: &mut Log) {
         },
     );
     log.by(s, Op::ReleaseOrphans { inodes: vec![ino] });
-    let (client, pin) = (3, false);
+    let client = 3;
+    let pin = false;
     log.by(s, Op::PinSnapshot { id, client, pin });
     for id in [id, first] {
         log.leader(Op::DropSnapshot { id });
@@ -535,12 +557,14 @@ fn rekey(log: &mut Log) {
         issuer: NodeId(1),
         replaces: None,
     });
-    let (old, new) = ([1; 32], [0x58; 32]);
+    let old = [1; 32];
+    let new = [0x58; 32];
     log.leader(Op::ReplaceKey { old, new });
 }
 
 fn lapsed_locks(log: &mut Log, session: SessionId) {
-    let (ino, rival) = (log.file(session, "lapsed"), log.start(2, 402));
+    let ino = log.file(session, "lapsed");
+    let rival = log.start(2, 402);
     let request = LockRequest {
         owner: 1,
         pid: 2,
@@ -561,7 +585,8 @@ fn lapsed_locks(log: &mut Log, session: SessionId) {
 }
 
 fn file_limits(log: &mut Log) {
-    let (node, s) = (NodeId(1), log.start(1, 400));
+    let node = NodeId(1);
+    let s = log.start(1, 400);
     let ino = log.file(s, "counted");
     log.leader(Op::FileLimit {
         node,
@@ -576,8 +601,11 @@ fn file_limits(log: &mut Log) {
 fn tmpfiles(log: &mut Log) {
     let s = log.start(1, 99);
     let ino = superblock::load(&log.meta.read()).unwrap().next_ino;
-    let (parent, cred, name) = (InodeNo::ROOT, Default::default(), b"linked".to_vec());
-    let (mode, umask) = (0o666, 0o022);
+    let parent = InodeNo::ROOT;
+    let cred = Default::default();
+    let name = b"linked".to_vec();
+    let mode = 0o666;
+    let umask = 0o022;
     let tmpfile = Op::Tmpfile {
         parent,
         mode,
@@ -609,7 +637,8 @@ fn groups(log: &mut Log) {
 
 fn whiteouts(log: &mut Log) {
     let s = log.start(1, 100);
-    let (no_replace, cred) = (true, Default::default());
+    let no_replace = true;
+    let cred = Default::default();
     let rename = Op::Rename {
         parent: InodeNo::ROOT,
         name: "linked".into(),
@@ -632,7 +661,8 @@ fn transactions(log: &mut Log) {
     };
     let put = |log: &mut Log, text| {
         let ino = superblock::load(&log.meta.read()).unwrap().next_ino;
-        let (path, data_version) = (path(text), 1);
+        let path = path(text);
+        let data_version = 1;
         log.by(s, Op::Stage { path: path.clone() });
         log.entry(Some(s), write(ino, WriteAt::Offset(0)), b"staged");
         let staged = Version { ino, data_version };
@@ -658,7 +688,8 @@ fn transactions(log: &mut Log) {
             path: path("/txn/new"),
         },
     ];
-    let (path, expect) = (path("/txn"), Expect::Absent);
+    let path = path("/txn");
+    let expect = Expect::Absent;
     let conditions = vec![Condition { path, expect }];
     let op = Op::Transaction(Transaction { conditions, steps });
     log.by(s, op.clone());
@@ -681,15 +712,18 @@ fn holds(log: &mut Log) {
     let s = log.start(1, 201);
     let ino = log.file(s, "truncated");
     log.entry(Some(s), write(ino, WriteAt::Offset(0)), &[1; 5000]);
-    let (period, grace) = (3600, Grace::Seconds(60));
+    let period = 3600;
+    let grace = Grace::Seconds(60);
     log.leader(Op::SetGrace { period, grace });
     let scheduled = SnapshotKind::Scheduled { period };
     let kinds = [scheduled, scheduled, SnapshotKind::Undo];
     let [id, source, _] = kinds.map(|kind| {
-        let (name, pin) = (format!("s{}", log.index), None);
+        let name = format!("s{}", log.index);
+        let pin = None;
         log.leader(Op::TakeSnapshot { name, kind, pin })
     });
-    let (start, end) = (0, 5000);
+    let start = 0;
+    let end = 5000;
     log.by(s, Op::CopyExtents { ino, start, end });
     log.leader(Op::FreeCopies { ino });
     let to = || TreePath("/www".into());
@@ -729,11 +763,14 @@ fn absences_and_users(log: &mut Log) {
             uid: 1000,
         },
     );
-    let (bytes, inodes) = (Some(1 << 20), Some(100));
+    let bytes = Some(1 << 20);
+    let inodes = Some(100);
     log.by(session, Op::SetMinFree { bytes, inodes });
     log.leader(Op::Absent { session });
     log.by(session, Op::Present);
-    let (parent, name, check) = (ROOT, "shared".into(), PermCheck::Kernel);
+    let parent = ROOT;
+    let name = "shared".into();
+    let check = PermCheck::Kernel;
     log.by(
         session,
         Op::Unlink {
@@ -752,7 +789,9 @@ fn adoption(log: &mut Log) {
     let s = log.start(1, 310);
     let source = log.file(s, "emptied");
     log.entry(Some(s), write(source, WriteAt::Offset(0)), &[1; 5000]);
-    let (name, kind, pin) = ("adopted".into(), SnapshotKind::Named, None);
+    let name = "adopted".into();
+    let kind = SnapshotKind::Named;
+    let pin = None;
     let snapshot = log.leader(Op::TakeSnapshot { name, kind, pin });
     let set = SetAttr {
         size: Some(0),
@@ -778,7 +817,9 @@ fn adoption(log: &mut Log) {
 }
 
 fn staging(log: &mut Log) {
-    let (s, name, mut parent) = (log.start(1, 320), ".dfsd-import.0", ROOT);
+    let s = log.start(1, 320);
+    let name = ".dfsd-import.0";
+    let mut parent = ROOT;
     for _ in 0..2 {
         let op = Op::Mkdir {
             parent,
@@ -793,9 +834,12 @@ fn staging(log: &mut Log) {
 }
 
 fn script(log: &mut Log) {
-    let (node, nonce, lease) = (NodeId(1), 1, LEASE);
+    let node = NodeId(1);
+    let nonce = 1;
+    let lease = LEASE;
     log.leader(Op::OpenSession { node, nonce, lease });
-    let (s, other) = (log.start(1, 2), log.start(2, 1));
+    let s = log.start(1, 2);
+    let other = log.start(2, 1);
     let capacity = Op::Capacity {
         node,
         bytes: 1 << 41,

@@ -67,7 +67,8 @@ impl Samples {
 
     /// Fails unless the file has exactly the samples that were checked.
     pub fn finish(self) {
-        let (path, mut errors) = (self.path.display(), self.errors.clone());
+        let path = self.path.display();
+        let mut errors = self.errors.clone();
         for name in self.names().filter(|name| !self.checked.contains(*name)) {
             errors += &format!("{name}: no longer produced\n");
         }

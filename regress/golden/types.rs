@@ -58,9 +58,10 @@ impl Types {
             for variant in trace.variants {
                 let longer = format!("{plan} {}", variant.name);
                 let id = (variant.rust_type, variant.name);
-                match variant.is_taken {
-                    true => drop(self.covered.insert(id)),
-                    false => reachable.push((id, longer)),
+                if variant.is_taken {
+                    self.covered.insert(id);
+                } else {
+                    reachable.push((id, longer));
                 }
             }
             if plans.is_empty() {

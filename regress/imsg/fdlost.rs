@@ -80,7 +80,8 @@ fn refused() {
 
 fn pair() -> (Imsgbuf<Pass, Pass>, Imsgbuf<Pass, Pass>) {
     let (a, b) = socket::socketpair().unwrap();
-    let (mut tx, mut rx) = (Imsgbuf::new(a, 4096), Imsgbuf::new(b, 4096));
+    let mut tx = Imsgbuf::new(a, 4096);
+    let mut rx = Imsgbuf::new(b, 4096);
     tx.allow_fdpass();
     rx.allow_fdpass();
     (tx, rx)

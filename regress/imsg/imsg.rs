@@ -78,7 +78,8 @@ const FD_MARK: u32 = 0x8000_0000;
 
 fn ends() -> (Child, Parent) {
     let (a, b) = socket::socketpair().unwrap();
-    let (mut child, mut parent) = (Imsgbuf::new(a, MAX), Imsgbuf::new(b, MAX));
+    let mut child = Imsgbuf::new(a, MAX);
+    let mut parent = Imsgbuf::new(b, MAX);
     child.allow_fdpass();
     parent.allow_fdpass();
     (child, parent)
@@ -344,7 +345,8 @@ fn a_descriptor_works_and_is_not_inherited() {
 #[test]
 fn descriptors_only_where_allowed() {
     let (a, b) = socket::socketpair().unwrap();
-    let (mut child, mut parent): (Child, Parent) = (Imsgbuf::new(a, MAX), Imsgbuf::new(b, MAX));
+    let mut child: Child = Imsgbuf::new(a, MAX);
+    let mut parent: Parent = Imsgbuf::new(b, MAX);
     let err = child
         .compose(&Up::File(0), 0, Some(file().0), &[])
         .unwrap_err();
@@ -602,7 +604,9 @@ fn garbage(rng: &mut Prng) -> Vec<u8> {
 #[test]
 fn garbage_never_panics() {
     let mut rng = Prng(0x6466_7364);
-    let (mut frames, mut messages, mut errors) = (0, 0, 0);
+    let mut frames = 0;
+    let mut messages = 0;
+    let mut errors = 0;
     while frames < 100_000 {
         let (tx, mut parent) = bare(256);
         let mut bytes = match rng.below(50) {

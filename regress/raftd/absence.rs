@@ -34,7 +34,8 @@ fn remove(t: &mut Tree, name: &str) -> Vec<SessionId> {
 #[test]
 fn an_absent_node_holds_only_older_files() {
     let mut t = Tree::new();
-    let (a, b) = (t.session(1, 1), t.session(2, 1));
+    let a = t.session(1, 1);
+    let b = t.session(2, 1);
     let absent = || Op::Absent { session: b };
     for ends_absence in [Op::Present, create(ROOT, "own")] {
         t.make(create(ROOT, "old"));
@@ -59,7 +60,8 @@ fn an_absent_node_holds_only_older_files() {
 #[test]
 fn an_exempt_node_holds_new_files_until_it_stops() {
     let mut t = Tree::new();
-    let (a, b) = (t.session(1, 1), t.session(2, 1));
+    let a = t.session(1, 1);
+    let b = t.session(2, 1);
     let absent = || Op::Absent { session: b };
     t.op(absent()).unwrap();
     for op in [Op::AlwaysPresent, Op::Present, create(ROOT, "own")] {
@@ -76,7 +78,8 @@ fn an_exempt_node_holds_new_files_until_it_stops() {
 #[test]
 fn a_stopped_node_holds_nothing_but_limits_the_capacity() {
     let mut t = Tree::new();
-    let (a, b) = (t.session(1, 1), t.session(2, 1));
+    let a = t.session(1, 1);
+    let b = t.session(2, 1);
     for (node, bytes) in [(NodeId(1), 2 << 20), (NodeId(2), 1 << 20)] {
         t.op(Op::Capacity {
             node,
@@ -106,7 +109,8 @@ fn a_stopped_node_holds_nothing_but_limits_the_capacity() {
 #[test]
 fn only_the_leader_releases_for_another_session() {
     let mut t = Tree::new();
-    let (a, session) = (t.session(1, 1), t.session(2, 1));
+    let a = t.session(1, 1);
+    let session = t.session(2, 1);
     let ino = t.make(create(ROOT, "f"));
     remove(&mut t, "f");
     let inodes = vec![ROOT, ino];

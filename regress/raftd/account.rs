@@ -75,7 +75,8 @@ fn the_copies_of_a_truncation_can_take_the_space_of_their_source() {
     append(&mut node, ino, 12);
     node.op(copy::take("s"), b"").unwrap();
     node.checkpoint();
-    let (start, end) = (5000, 12 * MIB);
+    let start = 5000;
+    let end = 12 * MIB;
     let ops = [Op::CopyExtents { ino, start, end }, resize(ino, start)];
     let entries = (node.end()..)
         .zip(ops)
@@ -116,7 +117,9 @@ fn local_files_are_counted_and_limited() {
     let dir = Dir::new("files");
     let mut node = Node::open(&dir.0);
     node.run(head());
-    let (bytes, inodes, limit) = (1 << 30, 1000, Some(8));
+    let bytes = 1 << 30;
+    let inodes = 1000;
+    let limit = Some(8);
     node.op(
         Op::Capacity {
             node: ME,
@@ -194,7 +197,8 @@ fn a_prediction_leaves_local_files_to_acknowledged_operations() {
     let dir = Dir::new("predicted");
     let mut node = Node::open(&dir.0);
     node.run(head());
-    let (bytes, inodes) = (1 << 40, 1 << 30);
+    let bytes = 1 << 40;
+    let inodes = 1 << 30;
     let capacity = Op::Capacity {
         node: ME,
         bytes,

@@ -60,7 +60,9 @@ fn only_an_unchanged_file_without_an_owner_is_adopted() {
     m.write(old, 0, b"new").unwrap();
     let shorter = m.take();
     m.write(old, BLOCK, b"more").unwrap();
-    let (snapshot, new, second) = (m.take(), m.create("new"), m.create("second"));
+    let snapshot = m.take();
+    let new = m.create("new");
+    let second = m.create("second");
     remove(&mut m);
     assert_eq!(m.adopt(new, snapshot, old), Err(FsError::Busy));
     m.t.op(Op::SetClusterVersion(17)).unwrap();
@@ -97,13 +99,15 @@ fn a_write_to_a_restored_file_leaves_the_snapshot_alone() {
     let mut m = Model::new();
     let (old, id) = saved_file(&mut m);
     remove(&mut m);
-    let (undo, ino) = (m.take(), m.create("f"));
+    let undo = m.take();
+    let ino = m.create("f");
     m.adopt(ino, id, old).unwrap();
     assert_eq!((m.kept().blocks, m.t.used_blocks()), (0, 1));
 
     // Its copy may fail, so it is neither acknowledged early nor predicted.
     assert!(snapshot::write_needs_copy(&m.t.meta.read(), ino, 0..3).unwrap());
-    let (at, kill_priv) = (WriteAt::Offset(0), KillPriv::No);
+    let at = WriteAt::Offset(0);
+    let kill_priv = KillPriv::No;
     let mut cmd = by(SessionId(1), 1, 0, Op::Write { ino, at, kill_priv });
     cmd.payload = Payload::new(Bytes::from_static(b"new"));
     let predicted = speculate(&mut m.t.meta.speculate(1), &cmd, SessionId(1));
@@ -121,7 +125,9 @@ fn an_adoption_waits_for_a_delegation() {
     let mut m = Model::new();
     let (source, snapshot) = saved_file(&mut m);
     remove(&mut m);
-    let (ino, holder, other) = (m.create("f"), m.t.session(2, 1), m.t.session(3, 1));
+    let ino = m.create("f");
+    let holder = m.t.session(2, 1);
+    let other = m.t.session(3, 1);
     let scope = InodeSet::of([ino]);
     m.t.apply(&by(holder, 1, 0, Op::AcquirePartial { scope }));
     let (verdict, _) = m.t.apply(&by(
@@ -141,7 +147,8 @@ fn an_adoption_waits_for_a_delegation() {
 fn an_adoption_is_charged_even_beyond_the_quota() {
     let mut m = Model::new();
     let dir = attr_of(m.run(mkdir(ROOT, "d"), b"")).ino;
-    let (bytes, inodes) = (Some(BLOCK), None);
+    let bytes = Some(BLOCK);
+    let inodes = None;
     m.run(
         Op::SetQuota {
             ino: dir,
@@ -191,7 +198,8 @@ fn a_file_that_is_restored_again_and_again() {
     };
     remove(&mut m);
     for _ in 0..3 {
-        let (before, new) = (version(&m), m.create("f"));
+        let before = version(&m);
+        let new = m.create("f");
         m.adopt(new, id, old).unwrap();
         m.take();
         remove(&mut m);
@@ -209,7 +217,8 @@ fn removing_restored_files_takes_no_more_versions() {
     let mut m = Model::new();
     let (old, id) = saved_file(&mut m);
     remove(&mut m);
-    let (first, new) = (m.kept().bytes, m.create("f"));
+    let first = m.kept().bytes;
+    let new = m.create("f");
     m.adopt(new, id, old).unwrap();
     m.take();
     remove(&mut m);

@@ -1051,7 +1051,8 @@ fn preallocation() {
 fn a_punch_beyond_the_end_truncates_and_keeps_other_reservations() {
     use FallocateMode::{Punch, Reserve};
     let mut t = Tree::new();
-    let (ino, size) = (t.make(create(ROOT, "f")), 5000);
+    let ino = t.make(create(ROOT, "f"));
+    let size = 5000;
     t.write(ino, 0, 5000).0.unwrap();
     t.op(fallocate(ino, Reserve, 0..512 * BLOCK, true)).unwrap();
     let reserve = |first, count| DataOp::Reserve {
@@ -1242,7 +1243,8 @@ fn access_times() {
     t.op(op).unwrap();
     assert_eq!(t.attr(f).atime, time(t.index as i64));
     // A day later.
-    let (op, atime) = (read(&t, f), t.attr(f).atime);
+    let op = read(&t, f);
+    let atime = t.attr(f).atime;
     for (later, moves) in [(86_399, false), (86_400, true)] {
         let cmd = Command {
             origin: None,
@@ -1399,7 +1401,9 @@ fn capacity_is_enforced() {
 fn wrong_counters_are_recounted() {
     let mut t = Tree::new();
     let d = t.make(mkdir(ROOT, "d"));
-    let (ino, bytes, inodes) = (d, Some(0), Some(0));
+    let ino = d;
+    let bytes = Some(0);
+    let inodes = Some(0);
     t.op(Op::SetQuota { ino, bytes, inodes }).unwrap();
     let fill = |t: &mut Tree, name: &str| {
         let f = t.make(create(d, name));
@@ -1416,7 +1420,9 @@ fn wrong_counters_are_recounted() {
     assert!(dump(&t.meta.read()) == right && !is_due(&t));
 
     let mut sup = superblock::load(&t.meta.read()).unwrap();
-    (sup.used_blocks, sup.used_inodes, sup.extents) = (1, 0, 0);
+    sup.used_blocks = 1;
+    sup.used_inodes = 0;
+    sup.extents = 0;
     t.meta.write().save(b"s", &sup, "super").unwrap();
     let mut file = inode::load(&t.meta.read(), f).unwrap();
     let size = file.size();
@@ -1583,7 +1589,8 @@ fn release(t: &mut Tree, s: SessionId, inodes: &[InodeNo]) -> Effects {
 #[test]
 fn orphans() {
     let mut t = Tree::new();
-    let (a, b) = (t.session(1, 1), t.session(2, 1));
+    let a = t.session(1, 1);
+    let b = t.session(2, 1);
     let f = t.make(create(ROOT, "f"));
     t.write(f, 0, 10_000).0.unwrap();
     let e = t.effects(unlink(ROOT, "f"));
@@ -1653,7 +1660,9 @@ fn orphans_are_reaped_incrementally() {
     let reap = |t: &mut Tree, max| t.effects(Op::ReapOrphans { max }).changes;
     assert_eq!(reap(&mut t, 9), [], "nobody is gone");
 
-    let (node, nonce, lease) = (NodeId(1), 2, LEASE);
+    let node = NodeId(1);
+    let nonce = 2;
+    let lease = LEASE;
     let start = Op::StartSession { node, nonce, lease };
     assert_eq!(t.effects(start.clone()), Effects::default());
     let new = make_orphan(&mut t, "new");
@@ -1687,7 +1696,8 @@ fn orphans_are_reaped_incrementally() {
 #[test]
 fn eviction() {
     let mut t = Tree::new();
-    let (a, b) = (t.session(1, 1), t.session(2, 1));
+    let a = t.session(1, 1);
+    let b = t.session(2, 1);
     let report = |node, bytes| Op::Capacity {
         node: NodeId(node),
         bytes,
@@ -1800,7 +1810,8 @@ fn disk_pressure_on_a_minority_is_ignored() {
 #[test]
 fn overwrites_are_limited() {
     let mut t = Tree::new();
-    let (bytes, inodes) = (1 << 30, 1000);
+    let bytes = 1 << 30;
+    let inodes = 1000;
     for node in [1, 2, 3].map(NodeId) {
         t.op(Op::Capacity {
             node,
@@ -1809,7 +1820,8 @@ fn overwrites_are_limited() {
         })
         .unwrap();
     }
-    let (ino, node) = (t.make(create(ROOT, "f")), NodeId(2));
+    let ino = t.make(create(ROOT, "f"));
+    let node = NodeId(2);
     let limit = |t: &mut Tree, limit| t.op(Op::OverwriteLimit { node, limit }).unwrap();
     let write = |t: &mut Tree, offset, blocks: usize| {
         t.write(ino, offset, blocks * BLOCK as usize).0.map(drop)
@@ -2154,9 +2166,10 @@ impl Script {
     }
 
     fn check(&mut self) -> PermCheck {
-        match self.rng.flip() {
-            true => PermCheck::Kernel,
-            false => PermCheck::Apply(self.cred()),
+        if self.rng.flip() {
+            PermCheck::Kernel
+        } else {
+            PermCheck::Apply(self.cred())
         }
     }
 
@@ -2190,8 +2203,12 @@ impl Script {
     }
 
     fn op(&mut self, index: u64) -> (Op, Payload) {
-        let (parent, name, cred) = (self.dir(), self.name(), self.cred());
-        let (ino, check, mode) = (self.ino(), self.check(), self.mode());
+        let parent = self.dir();
+        let name = self.name();
+        let cred = self.cred();
+        let ino = self.ino();
+        let check = self.check();
+        let mode = self.mode();
         let op = match self.rng.below(57) {
             0..=6 => Op::Create {
                 parent,
@@ -2348,9 +2365,10 @@ impl Script {
         }
         let hows = [XattrMode::Any, XattrMode::Create, XattrMode::Replace];
         let how = hows[self.rng.below(3) as usize];
-        let value = match name.starts_with(b"system.") {
-            true => attributes::acl(&[(7, None), (5, Some(1)), (5, None)], self.rng.flip()),
-            false => vec![7; self.rng.below(70_000) as usize],
+        let value = if name.starts_with(b"system.") {
+            attributes::acl(&[(7, None), (5, Some(1)), (5, None)], self.rng.flip())
+        } else {
+            vec![7; self.rng.below(70_000) as usize]
         };
         let op = Op::SetXattr {
             ino,
@@ -2387,10 +2405,12 @@ impl Script {
     fn open_session(&mut self) -> (Op, Payload) {
         self.nonce += self.rng.below(2);
         let node = NodeId(self.rng.below(3));
-        let (nonce, lease) = (self.nonce, LEASE);
-        let op = match self.rng.flip() {
-            true => Op::OpenSession { node, nonce, lease },
-            false => Op::StartSession { node, nonce, lease },
+        let nonce = self.nonce;
+        let lease = LEASE;
+        let op = if self.rng.flip() {
+            Op::OpenSession { node, nonce, lease }
+        } else {
+            Op::StartSession { node, nonce, lease }
         };
         (op, Payload::none())
     }
@@ -2430,7 +2450,8 @@ impl Script {
 fn run(seed: u64, count: u64) {
     let mut script = Script::new(seed);
     let mut dice = Rng(!seed);
-    let (mut plain, mut other) = (Tree::new(), Tree::new());
+    let mut plain = Tree::new();
+    let mut other = Tree::new();
     let mut done: BTreeMap<String, u64> = BTreeMap::new();
     for index in 1..=count {
         let cmd = script.command(index);
@@ -2505,7 +2526,8 @@ fn apply_is_deterministic_with_another_seed() {
 fn replay_after_a_crash() {
     let mut script = Script::new(7);
     let mut t = Tree::new();
-    let (mut log, mut plain) = (Vec::new(), Vec::new());
+    let mut log = Vec::new();
+    let mut plain = Vec::new();
     let mut at = 0;
     for n in 0..4000 {
         let cmd = script.command(n + 1);

@@ -41,7 +41,8 @@ fn together(index: u64, seq: u64, ops: &[Command]) -> Entry {
     );
     if let EntryPayload::Normal(cmd) = &mut entry.payload {
         let origin = cmd.origin.as_mut().unwrap();
-        (origin.seq, origin.acked) = (seq, seq - 1);
+        origin.seq = seq;
+        origin.acked = seq - 1;
     }
     entry
 }
@@ -55,7 +56,8 @@ fn node(dir: &Path) -> Node {
 
 #[test]
 fn grouping_does_not_matter() {
-    let (one, many) = (Dir::new("run-one"), Dir::new("run-many"));
+    let one = Dir::new("run-one");
+    let many = Dir::new("run-many");
     let ops = random_entries(11, FIRST..FIRST + 600).into_iter();
     let ops = ops.filter_map(|entry| match entry.payload {
         EntryPayload::Normal(cmd) if cmd.op.is_mutation() => Some(cmd),
@@ -72,7 +74,9 @@ fn grouping_does_not_matter() {
         assert!(matches!(applied[0].verdicts[..], [Verdict::Done(_)]));
     }
 
-    let (mut b, mut random, mut at) = (node(&many.0), Random::new(5), 0);
+    let mut b = node(&many.0);
+    let mut random = Random::new(5);
+    let mut at = 0;
     while at < ops.len() {
         // As after a leader change, some of the items are duplicates.
         let from = at - (random.below(4) as usize).min(at);
@@ -82,9 +86,10 @@ fn grouping_does_not_matter() {
         let verdicts = &applied[0].verdicts;
         assert_eq!(verdicts.len(), to - from);
         for (n, verdict) in (from..to).zip(verdicts) {
-            match n < at {
-                true => assert_eq!(*verdict, Verdict::Duplicate(None)),
-                false => assert!(matches!(verdict, Verdict::Done(_)), "{verdict:?}"),
+            if n < at {
+                assert_eq!(*verdict, Verdict::Duplicate(None));
+            } else {
+                assert!(matches!(verdict, Verdict::Done(_)), "{verdict:?}");
             }
         }
         at = to;
@@ -109,8 +114,10 @@ fn grouping_does_not_matter() {
 
 #[test]
 fn a_group_has_the_results_of_its_operations() {
-    let (one, many) = (Dir::new("group-one"), Dir::new("group-many"));
-    let (mut a, mut b) = (Node::open(&one.0), Node::open(&many.0));
+    let one = Dir::new("group-one");
+    let many = Dir::new("group-many");
+    let mut a = Node::open(&one.0);
+    let mut b = Node::open(&many.0);
     a.run(head());
     b.run(head());
     let ops = random_entries(12, FIRST..FIRST + 600).into_iter();
@@ -123,26 +130,32 @@ fn a_group_has_the_results_of_its_operations() {
         let mut entry = normal(index, op, bytes);
         if let EntryPayload::Normal(cmd) = &mut entry.payload {
             let origin = cmd.origin.as_mut().unwrap();
-            (origin.seq, origin.acked, cmd.time) = (seq, acked, time);
+            origin.seq = seq;
+            origin.acked = acked;
+            cmd.time = time;
         }
         entry
     };
-    let (mut seq, mut grouped) = (1, 0);
+    let mut seq = 1;
+    let mut grouped = 0;
     let joins = |a: &Command, b: &Command| batch::may_follow(&a.op, &b.op);
     for run in ops.chunk_by(joins) {
         let is_group = run.len() > 1;
-        let (time, acked) = (run[0].time, seq - 1);
+        let time = run[0].time;
+        let acked = seq - 1;
         let mut results = Vec::new();
         for (i, cmd) in (0..).zip(run) {
             let bytes = cmd.payload.bytes().unwrap();
-            let (seq, nsec) = (seq + u64::from(i), time.nsec + i);
+            let seq = seq + u64::from(i);
+            let nsec = time.nsec + i;
             let time = Time { nsec, ..time };
             let alone = entry(a.end(), seq, acked, cmd.op.clone(), &bytes, time);
             results.append(&mut a.run(vec![alone])[0].verdicts);
         }
-        let op = match is_group {
-            true => batch::group(run.iter().map(|cmd| (&cmd.op, cmd.payload.len))).unwrap(),
-            false => run[0].op.clone(),
+        let op = if is_group {
+            batch::group(run.iter().map(|cmd| (&cmd.op, cmd.payload.len))).unwrap()
+        } else {
+            run[0].op.clone()
         };
         let bytes = run.iter().flat_map(|cmd| cmd.payload.bytes().unwrap());
         let bytes: Vec<u8> = bytes.collect();
@@ -181,7 +194,10 @@ fn a_group_ends_before_an_operation_that_needs_its_own_entry() {
     };
     assert_eq!(steps(vec![&write, &Op::AcquireGlobal, &write]), 1);
     assert_eq!(steps(vec![&Op::AcquireGlobal, &write]), 0);
-    let (ino, mount, owner, range) = (InodeNo(2), 1, 1, LockRange::FLOCK);
+    let ino = InodeNo(2);
+    let mount = 1;
+    let owner = 1;
+    let range = LockRange::FLOCK;
     let unlock = Op::Unlock {
         ino,
         mount,
@@ -189,7 +205,9 @@ fn a_group_ends_before_an_operation_that_needs_its_own_entry() {
         range,
     };
     let lock = |range| {
-        let (pid, kind, wait) = (1, LockKind::Exclusive, true);
+        let pid = 1;
+        let kind = LockKind::Exclusive;
+        let wait = true;
         let request = LockRequest {
             owner,
             pid,
@@ -203,7 +221,8 @@ fn a_group_ends_before_an_operation_that_needs_its_own_entry() {
             wait,
         }
     };
-    let (lock, exec) = (lock(range), lock(LockRange::EXEC));
+    let exec = lock(LockRange::EXEC);
+    let lock = lock(range);
     assert_eq!(steps(vec![&write, &write, &unlock, &lock, &write]), 4);
     assert_eq!(steps(vec![&unlock, &unlock]), 1);
     assert_eq!(steps(vec![&lock, &lock]), 1);

@@ -91,7 +91,8 @@ fn checksums_that_cannot_be_read() {
             fs::create_dir(copy).unwrap();
             copy_to(&file, copy);
         }
-        let (sums, trace) = (dir.join("data/02/2.sums"), disk.0.join("trace"));
+        let sums = dir.join("data/02/2.sums");
+        let trace = disk.0.join("trace");
         let mut strace = Process::new("strace");
         strace.arg("-fqqP").arg(&sums).arg("-o").arg(&trace);
         strace.args(["-e", &format!("inject={call}:error=EIO:when=1")]);
@@ -105,7 +106,8 @@ fn checksums_that_cannot_be_read() {
 
         let mut good = Node::open(&other);
         good.op(op, &bytes).unwrap();
-        let (node, want) = (Node::open(&dir), good.read(INO));
+        let node = Node::open(&dir);
+        let want = good.read(INO);
         assert!(node.read(INO) == want, "{call}");
         let known = node.store.checksums(INO, 0, BLOCKS).unwrap();
         for (n, block) in want.chunks(BLOCK as usize).enumerate() {
@@ -136,7 +138,8 @@ fn corrupt(path: &Path, bytes: &[u8]) {
 
 #[test]
 fn a_damaged_checksum_record_does_not_pass_corrupt_data() {
-    let (dir, block) = (Dir::new("record"), Random::new(1).bytes(BLOCK));
+    let dir = Dir::new("record");
+    let block = Random::new(1).bytes(BLOCK);
     let mut node = Node::open(&dir.0);
     node.run(head());
     assert_eq!(node.create("f"), INO);
@@ -171,7 +174,8 @@ fn markers_are_synced_before_a_missing_file_becomes_a_hole() {
     }
     let disk = Dir::new("missing");
     let _tmpfs = Tmpfs::mount(disk.0.clone(), "256m");
-    let (dir, trace) = (disk.0.join("node"), disk.0.join("trace"));
+    let dir = disk.0.join("node");
+    let trace = disk.0.join("trace");
     fs::create_dir(&dir).unwrap();
     make_file(&dir);
     for name in ["data/02/2", "data/02/2.sums"] {

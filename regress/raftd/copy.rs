@@ -157,8 +157,10 @@ fn a_copy_is_durable_before_the_overwrite() {
     reset();
     drop(Node::open(&dir));
     let (copy, path) = last_copy(&dir);
-    let (subdir, sums) = (path.parent().unwrap(), path.with_extension("sums"));
-    let (new, source) = (subdir.join("new"), dir.join("data/02/2"));
+    let subdir = path.parent().unwrap();
+    let sums = path.with_extension("sums");
+    let new = subdir.join("new");
+    let source = dir.join("data/02/2");
     let paths = [subdir, &path, &sums, &new, &source];
 
     reset();
@@ -200,7 +202,8 @@ fn replay_keeps_a_copy_and_detects_corruption() {
     let (mut node, old) = with_snapshot(&dir.0);
     overwrite(&mut node, 0);
     drop(node);
-    let (node, (copy, path)) = (Node::open(&dir.0), last_copy(&dir.0));
+    let node = Node::open(&dir.0);
+    let (copy, path) = last_copy(&dir.0);
     assert!(has_bytes(&node, copy, &old[..MIB as usize]));
     assert!(!is_queued(&node, copy));
     drop(node);
@@ -294,7 +297,8 @@ fn full_disk_stalls_a_copy_and_its_overwrite() {
     let (mut node, old) = with_snapshot(&dir.0);
     let index = log_overwrite(&mut node, 0);
     assert!(fs::write(data.join("guest"), vec![0; 16 << 20]).is_err());
-    let (store, guest) = (node.store.clone(), Guest(data.join("guest")));
+    let store = node.store.clone();
+    let guest = Guest(data.join("guest"));
     let source = std::thread::spawn(move || {
         let _guest = guest;
         wait_until("alarm", || store.alarm().is_some());
@@ -337,9 +341,12 @@ fn file_data(node: &Node) -> BTreeMap<InodeNo, Vec<u8>> {
 /// Runs each part of a log, takes a checkpoint or cuts the power after it, and compares the files
 /// with those of a node that never crashes.  Returns how many copies were made.
 fn run_with_power_cuts(seed: u64, parts: impl Iterator<Item = Vec<Entry>>) -> u64 {
-    let (clean_dir, dir) = (Dir::new("copy"), Dir::new("copy"));
-    let (mut clean, mut node) = (Node::open(&clean_dir.0), Node::open(&dir.0));
-    let (mut saved, mut r) = (BTreeMap::new(), Random::new(seed));
+    let clean_dir = Dir::new("copy");
+    let dir = Dir::new("copy");
+    let mut clean = Node::open(&clean_dir.0);
+    let mut node = Node::open(&dir.0);
+    let mut saved = BTreeMap::new();
+    let mut r = Random::new(seed);
     for part in parts {
         clean.run(part.clone());
         node.run(part);
@@ -357,7 +364,8 @@ fn run_with_power_cuts(seed: u64, parts: impl Iterator<Item = Vec<Entry>>) -> u6
         saved.extend(files.filter(|(ino, _)| is_copy(InodeNo(*ino))));
         lose(&dir.0, &saved, &mut r);
         node = Node::open(&dir.0);
-        let (files, end) = (file_data(&node), node.end());
+        let files = file_data(&node);
+        let end = node.end();
         assert!(files == file_data(&clean), "seed {seed}, entry {end}");
         assert!(files.keys().all(|ino| marked(&node, *ino, BAD).is_empty()));
         let digest = |node: &Node| node.store.meta().read().digest();
@@ -382,8 +390,11 @@ fn power_cuts_between_random_entries() {
 
 #[test]
 fn a_power_cut_after_each_step_of_taking_and_dropping() {
-    let (old, at) = (Random::new(1).bytes(9 * BLOCK), WriteAt::Offset(100));
-    let (first, second, inodes) = (FIRST + 2, FIRST + 4, vec![INO]);
+    let old = Random::new(1).bytes(9 * BLOCK);
+    let at = WriteAt::Offset(100);
+    let first = FIRST + 2;
+    let second = FIRST + 4;
+    let inodes = vec![INO];
     let steps: [(Op, &[u8]); 13] = [
         (create("f"), b""),
         (write(INO, WriteAt::End), &old),
@@ -409,8 +420,10 @@ fn a_power_cut_after_each_step_of_taking_and_dropping() {
 
 #[test]
 fn a_power_cut_after_each_step_of_emptying_and_restoring() {
-    let (old, at) = (Random::new(1).bytes(9 * BLOCK + 5), WriteAt::Offset(100));
-    let (snapshot, ino) = (FIRST + 4, InodeNo(3));
+    let old = Random::new(1).bytes(9 * BLOCK + 5);
+    let at = WriteAt::Offset(100);
+    let snapshot = FIRST + 4;
+    let ino = InodeNo(3);
     let steps: [(Op, &[u8]); 13] = [
         (Op::SetClusterVersion(17), b""),
         (create("f"), b""),

@@ -178,12 +178,14 @@ fn settle(nodes: &mut [Node], log: &mut Vec<Entry>) {
 
 /// All nodes work concurrently, and send and apply at random times.
 fn random_log(seed: u64, level: u16) -> (Vec<Node>, Vec<Entry>) {
-    let (mut nodes, mut log) = (nodes_of(level), Vec::new());
+    let mut nodes = nodes_of(level);
+    let mut log = Vec::new();
     let mut scripts = [1, 2, 3].map(|n| Script::new(3 * seed + n));
     let mut dice = Rng(seed);
     for step in 1..=16_000 {
         let n = dice.below(3) as usize;
-        let (node, script) = (&mut nodes[n], &mut scripts[n]);
+        let node = &mut nodes[n];
+        let script = &mut scripts[n];
         match dice.below(10) {
             0 => node.send(&mut log),
             1 => {
@@ -215,10 +217,13 @@ fn predictions_are_right() {
 #[test]
 fn quotas_stay_exact() {
     const LIMIT: u64 = RESERVE_INODES + 1500;
-    let (mut nodes, mut log) = (nodes(), Vec::new());
+    let mut nodes = nodes();
+    let mut log = Vec::new();
     let mut dirs = Vec::new();
     for node in &mut nodes {
-        let (ino, bytes, inodes) = (ROOT, None, Some(LIMIT));
+        let ino = ROOT;
+        let bytes = None;
+        let inodes = Some(LIMIT);
         node.t.op(Op::SetQuota { ino, bytes, inodes }).unwrap();
         dirs = ["a", "b", "c"]
             .map(|name| node.t.make(mkdir(ROOT, name)))
@@ -262,12 +267,15 @@ fn quotas_stay_exact() {
 /// Moving a file that predates a quota charges it at once, even beyond the limit.
 #[test]
 fn acknowledged_operations_survive_late_charges() {
-    let (mut node, mut log) = (nodes().remove(0), Vec::new());
+    let mut node = nodes().remove(0);
+    let mut log = Vec::new();
     let dir = node.t.make(mkdir(ROOT, "d"));
     let [large, small] = ["large", "small"].map(|name| node.t.make(create(dir, name)));
     let reserve = fallocate(large, FallocateMode::Reserve, 0..600 << 20, false);
     node.t.op(reserve).unwrap();
-    let (ino, bytes, inodes) = (dir, Some(500 << 20), None);
+    let ino = dir;
+    let bytes = Some(500 << 20);
+    let inodes = None;
     node.t.op(Op::SetQuota { ino, bytes, inodes }).unwrap();
     let scope = InodeSet::of([dir, large, small]);
     node.propose(Op::AcquirePartial { scope });
@@ -286,7 +294,8 @@ fn acknowledged_operations_survive_late_charges() {
 #[test]
 fn no_deadlock() {
     let mut t = Tree::new();
-    let (mut a, mut b) = ((t.session(1, 1), 1), (t.session(2, 1), 1));
+    let mut a = (t.session(1, 1), 1);
+    let mut b = (t.session(2, 1), 1);
     let [of_a, of_b] = ["a", "b"].map(|name| t.make(mkdir(ROOT, name)));
     let is_done = |verdict| matches!(verdict, Verdict::Done(Ok(_)));
     for (session, scope) in [(&mut a, InodeSet::of([of_a])), (&mut b, InodeSet::all())] {
@@ -304,7 +313,8 @@ fn no_deadlock() {
 #[test]
 fn moving_a_directory_is_blocked() {
     let mut t = Tree::new();
-    let (mut a, mut b) = ((t.session(1, 1), 1), (t.session(2, 1), 1));
+    let mut a = (t.session(1, 1), 1);
+    let mut b = (t.session(2, 1), 1);
     let above = t.make(mkdir(ROOT, "above"));
     t.make(create(ROOT, "file"));
     let scope = InodeSet::of([t.make(mkdir(above, "below"))]);
@@ -331,8 +341,11 @@ fn lead(log: &[Entry], seed: u64, reader: SessionId, level: u16) -> usize {
         session: SessionId(0),
         ..nodes_of(level).remove(0)
     });
-    let (mut busy, mut dice, mut now) = (WriteSet::new(None), Rng(seed), Instant::now());
-    let (mut leases, mut given) = (VecDeque::<InodeSet>::new(), 0);
+    let mut busy = WriteSet::new(None);
+    let mut dice = Rng(seed);
+    let mut now = Instant::now();
+    let mut leases = VecDeque::<InodeSet>::new();
+    let mut given = 0;
     let mut unapplied = VecDeque::new();
     for (logged, entry) in (1..).zip(log) {
         let op = match entry.answered {
@@ -417,7 +430,9 @@ fn nothing_changes_under_a_lease() {
 #[test]
 fn nothing_changes_under_the_lease_of_a_writer() {
     let level = *VERSIONS.end();
-    let (mut nodes, mut log, mut dice) = (nodes_of(level), Vec::new(), Rng(8));
+    let mut nodes = nodes_of(level);
+    let mut log = Vec::new();
+    let mut dice = Rng(8);
     for _ in 0..6000 {
         let [a, b] = [(); 2].map(|()| dice.below(6).to_string());
         let node = &mut nodes[usize::from(dice.below(8) == 0)];
@@ -440,7 +455,8 @@ fn nothing_changes_under_the_lease_of_a_writer() {
 fn nothing_changes_under_a_lease_with_repeated_renames() {
     let makers = [create, mkdir];
     for (make, level) in makers.iter().flat_map(|make| LEVELS.map(|it| (make, it))) {
-        let (mut node, mut log) = (nodes_of(level).remove(0), Vec::new());
+        let mut node = nodes_of(level).remove(0);
+        let mut log = Vec::new();
         node.propose(make(ROOT, "0"));
         // Pad the log until the leader has applied that.
         (0..20).for_each(|_| node.propose(Op::Nop));

@@ -68,7 +68,8 @@ pub fn command(op: Op, payload: Payload, sec: u64) -> Command {
 #[test]
 fn other_sessions_are_blocked() {
     let mut t = Tree::new();
-    let (mut a, mut b) = ((t.session(1, 1), 1), (t.session(2, 1), 1));
+    let mut a = (t.session(1, 1), 1);
+    let mut b = (t.session(2, 1), 1);
     let done = Verdict::Done(Ok(Reply::Done));
     let since = t.hold(&mut a);
     // A second session does not get the delegation.
@@ -117,7 +118,8 @@ fn other_sessions_are_blocked() {
 #[test]
 fn nothing_is_applied_after_revocation() {
     let mut t = Tree::new();
-    let (mut a, mut b) = ((t.session(1, 1), 1), (t.session(2, 1), 1));
+    let mut a = (t.session(1, 1), 1);
+    let mut b = (t.session(2, 1), 1);
     let since = t.hold(&mut a);
     let new = |name| command(create(ROOT, name), Payload::none(), 9);
     assert!(matches!(
@@ -153,7 +155,8 @@ fn acknowledged_operations_ignore_capacity() {
     let mut a = (t.session(1, 1), 1);
     let since = t.hold(&mut a);
     let node = NodeId(1);
-    let (bytes, inodes) = (0, 0);
+    let bytes = 0;
+    let inodes = 0;
     let none = Op::Capacity {
         node,
         bytes,

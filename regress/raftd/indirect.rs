@@ -101,9 +101,12 @@ impl Node {
 #[test]
 fn large_appends_bypass_the_log_without_a_copy() {
     let (dir, mut node, ino) = with_file();
-    let (first, mut want, mut entries) = (node.end(), Vec::new(), Vec::new());
+    let first = node.end();
+    let mut want = Vec::new();
+    let mut entries = Vec::new();
     for (index, len) in (first..).zip([MIB, MIB - 7, 128 << 10, MIB]) {
-        let (at, bytes) = (WriteAt::EndAt(want.len() as u64), bytes(index, len));
+        let at = WriteAt::EndAt(want.len() as u64);
+        let bytes = bytes(index, len);
         entries.push(normal(index, write(ino, at), &bytes));
         want.extend(bytes);
     }
@@ -175,7 +178,8 @@ fn disabled_until_allowed() {
 fn data_of_truncated_entries_is_never_visible() {
     for gap in [100, MIB / 2, 2 * MIB] {
         let (dir, mut node, ino) = with_file();
-        let (index, nobody) = (node.end(), InodeNo(99));
+        let index = node.end();
+        let nobody = InodeNo(99);
         let stray = |index, ino| normal(index, write(ino, WriteAt::Offset(0)), &bytes(1, MIB));
         node.append(vec![stray(index, ino), stray(index + 1, nobody)]);
         assert_eq!(node.log.stats().indirect, 2 * MIB);
@@ -211,7 +215,8 @@ fn a_read_entry_keeps_its_payload_after_a_purge() {
 #[test]
 fn corruption_is_detected_and_repaired_with_the_file() {
     let (dir, mut node, ino) = with_file();
-    let (index, want) = (node.end(), bytes(1, MIB));
+    let index = node.end();
+    let want = bytes(1, MIB);
     node.op(write(ino, WriteAt::Offset(0)), &want).unwrap();
     node.last_checkpoint();
     drop(node);
@@ -233,7 +238,8 @@ fn an_unwritable_backing_file_falls_back_to_the_log() {
     let (dir, mut node, ino) = with_file();
     let path = dir.0.join(format!("data/{0:02x}/{0:x}", ino.0));
     std::os::unix::fs::symlink("/nowhere/at/all", &path).unwrap();
-    let (index, want) = (node.end(), bytes(1, MIB));
+    let index = node.end();
+    let want = bytes(1, MIB);
     node.append(vec![normal(index, write(ino, WriteAt::Offset(0)), &want)]);
     assert_eq!(node.log.stats().indirect, 0);
     fs::remove_file(path).unwrap();
@@ -245,7 +251,9 @@ fn an_unwritable_backing_file_falls_back_to_the_log() {
 /// A random operation, usually an append at the presumed end of the file.
 fn change(r: &mut Random, ino: InodeNo, end: &mut u64) -> (Op, Vec<u8>) {
     let large = [MIB, MIB, MIB - r.below(9000), 200_000][r.below(4) as usize];
-    let (small, inside, was) = (1 + r.below(9000), r.below(*end + 1), *end);
+    let small = 1 + r.below(9000);
+    let inside = r.below(*end + 1);
+    let was = *end;
     let (at, len) = match r.below(16) {
         _ if was > 6 * MIB => (inside % MIB, 0),
         0..=6 => (was, large),
@@ -308,7 +316,8 @@ impl Twins {
                 .run(self.log[from as usize..to as usize].to_vec());
         }
         self.node.catch_up(to);
-        let (store, ino) = (&self.node.store, self.file.0);
+        let store = &self.node.store;
+        let ino = self.file.0;
         let contents = inode::contents(&store.meta().read(), ino).unwrap();
         if let Contents::Backing { size, .. } = contents {
             let found = store.data().read(ino, 0, size as usize).unwrap();
@@ -322,15 +331,18 @@ impl Twins {
         let inodes = vec![self.file.0];
         let ops = [unlink("f"), Op::ReleaseOrphans { inodes }, create("f")];
         self.append(ops.map(|op| (op, Vec::new())).into());
-        (self.file, self.has_replayed) = ((InodeNo(self.file.0 .0 + 1), 0), false);
+        self.file = (InodeNo(self.file.0 .0 + 1), 0);
+        self.has_replayed = false;
         self.agree(self.log.len() as u64);
     }
 
     fn restart(mut self, dir: &Dir) -> Twins {
         drop(self.node);
-        (self.node, self.has_replayed) = (placing(&dir.0), true);
+        self.node = placing(&dir.0);
+        self.has_replayed = true;
         for index in self.node.log.first_index().max(FIRST + 1)..self.node.end() {
-            let (found, want) = (self.node.entry(index), &self.log[index as usize]);
+            let found = self.node.entry(index);
+            let want = &self.log[index as usize];
             assert!(payload(&found).unwrap() == payload(want).unwrap());
         }
         self
@@ -348,7 +360,8 @@ fn random_operations_match_the_reference_node() {
 /// Returns the bytes written indirectly, and the number of saved copies seen.
 fn any_order(seed: u64) -> (u64, usize) {
     println!("seed {seed}");
-    let ((dir, node, ino), plain_dir) = (with_file(), Dir::new("plain"));
+    let (dir, node, ino) = with_file();
+    let plain_dir = Dir::new("plain");
     let mut t = Twins {
         node,
         plain: Node::open(&plain_dir.0),
@@ -357,7 +370,9 @@ fn any_order(seed: u64) -> (u64, usize) {
         has_replayed: false,
     };
     t.agree(FIRST + 1);
-    let (r, mut placed, mut copies) = (&mut Random::new(seed), 0, 0);
+    let r = &mut Random::new(seed);
+    let mut placed = 0;
+    let mut copies = 0;
     for _ in 0..150 {
         let agreed = t.plain.end();
         let further = agreed + r.below(t.log.len() as u64 - agreed + 1);
@@ -423,7 +438,8 @@ fn replay_keeps_preallocated_space() {
 fn truncation_before_an_indirect_append_shrinks_the_file() {
     let (dir, mut node, ino) = with_file();
     node.op(resize(ino, 1 << 30), b"").unwrap();
-    let (index, want) = (node.end(), bytes(1, MIB));
+    let index = node.end();
+    let want = bytes(1, MIB);
     let append = normal(index + 1, write(ino, WriteAt::EndAt(1 << 30)), &want);
     node.run(vec![normal(index, resize(ino, 0), b""), append]);
     assert_eq!(node.log.stats().indirect, MIB);

@@ -240,7 +240,8 @@ impl Tree {
         let v = self.meta.read();
         let all = lock::list(&v).unwrap();
         let mut members = BTreeMap::new();
-        let (mut waiting, mut count) = (0, 0);
+        let mut waiting = 0;
+        let mut count = 0;
         for (ino, locks) in &all {
             assert!(locks.held.len() + locks.waiting.len() > 0);
             for (i, a) in locks.held.iter().enumerate() {
@@ -318,7 +319,8 @@ fn owners_exclude_each_other() {
         kind,
     };
     let test = |t: &Tree, who: Who, kind| {
-        let (owner, wish) = (t.owner(who), wish(who, kind));
+        let owner = t.owner(who);
+        let wish = wish(who, kind);
         lock::test(&t.meta.read(), t.files[0], owner, &wish).unwrap()
     };
     assert_eq!(test(&t, C, Shared), None);
@@ -507,7 +509,8 @@ fn lease_expiry_releases_locks() {
 
 #[test]
 fn a_lapsed_session_loses_only_what_is_wanted() {
-    let (mut t, all) = (Tree::new(), LockRange::WHOLE);
+    let mut t = Tree::new();
+    let all = LockRange::WHOLE;
     let session = t.sessions[1].0;
     let lost = |t: &Tree| Vec::from_iter(lock::lost_files(&t.meta.read(), session).unwrap());
     (0..3).for_each(|file| t.locks(B, file, range(0, 9), Shared));
@@ -646,7 +649,8 @@ fn the_lock_of_a_running_program_fences_nothing() {
 
 #[test]
 fn the_files_of_a_database_are_lost_together() {
-    let (index, database) = (range(128, 128), range((1 << 30) + 2, (1 << 30) + 511));
+    let index = range(128, 128);
+    let database = range((1 << 30) + 2, (1 << 30) + 511);
     let ranges = [LockRange::WAL, database, index, database];
     for (wanted, lost) in [(0, 0..3), (1, 0..3), (2, 0..3), (3, 3..4)] {
         let mut t = Tree::new();
@@ -680,7 +684,8 @@ fn the_files_of_a_database_are_lost_together() {
 #[test]
 fn guards_are_recalled_and_granted_in_order() {
     let mut t = Tree::new();
-    let (shared, guard) = (LockRange::WAL, LockRange::WAL_GUARD);
+    let shared = LockRange::WAL;
+    let guard = LockRange::WAL_GUARD;
     let recall = |t: &Tree, who: Who, wanted| Change::GuardWanted {
         holder: (t.sessions[who.0].0, who.1),
         ino: t.files[0],
@@ -706,7 +711,8 @@ fn guards_are_recalled_and_granted_in_order() {
 
     // It also gets the guard when the writer gives up.
     t.lock(A, 0, guard, Exclusive, true).0.unwrap();
-    let (ino, ticket) = (t.files[0], t.index);
+    let ino = t.files[0];
+    let ticket = t.index;
     t.lock(B, 0, shared, Shared, true).0.unwrap();
     let reader = t.index;
     let (_, changes) = t.by(0, Op::CancelLock { ino, ticket });
@@ -824,7 +830,8 @@ fn lock_count_is_limited() {
 /// is refused.  Returns their number.
 fn take_all(t: &mut Tree, (mount, uid): (u64, u32), first: usize, per_file: u64) -> u64 {
     let is_refused = |n: &u64| {
-        let (file, at) = (first + (n / per_file) as usize, 4 * (n % per_file));
+        let file = first + (n / per_file) as usize;
+        let at = 4 * (n % per_file);
         while t.files.len() <= file {
             t.make(&t.files.len().to_string());
         }
@@ -834,7 +841,8 @@ fn take_all(t: &mut Tree, (mount, uid): (u64, u32), first: usize, per_file: u64)
             range: range(at, at + 2),
             kind: Shared,
         };
-        let (ino, wait) = (t.files[file], false);
+        let ino = t.files[file];
+        let wait = false;
         let op = match uid {
             0 => Op::Lock {
                 ino,
@@ -953,10 +961,12 @@ fn random_locks_match_the_model() {
         (seed >> 33) % n
     };
     let all = [A, B, C, D];
-    let (mut granted, mut deadlocks) = (0, 0);
+    let mut granted = 0;
+    let mut deadlocks = 0;
     for round in 0..4000 {
         let who = all[random(4) as usize];
-        let (x, y) = (random(SMALL), random(SMALL));
+        let x = random(SMALL);
+        let y = random(SMALL);
         let r = range(x.min(y), x.max(y));
         let kind = if random(2) == 0 { Shared } else { Exclusive };
         let changes = match random(5) {

@@ -106,13 +106,11 @@ fn a_token_is_used_once() {
     let late = Time { nsec: 1, ..UNTIL };
     assert_eq!(refusal(&t, late), Err(Stale.to_string()));
     // Adding a token deletes those that expired more than a day ago.
-    let (token, until) = (
-        [10; 32],
-        Time {
-            sec: -86400,
-            ..UNTIL
-        },
-    );
+    let token = [10; 32];
+    let until = Time {
+        sec: -86400,
+        ..UNTIL
+    };
     t.op(Op::AddToken { token, until }).unwrap();
     invite(&mut t, [11; 32]);
     assert_eq!(t.op(join([10; 32], 2)), Err(NotFound));
@@ -150,7 +148,8 @@ fn removal_is_permanent() {
     t.op(set(3, Role::Leaving)).unwrap();
     assert_eq!(t.op(set(3, Role::Voter)), Err(NotOwner));
     let effects = t.effects(set(3, Role::Removed));
-    let (node, store) = (NodeId(3), 3);
+    let node = NodeId(3);
+    let store = 3;
     assert!(effects
         .changes
         .contains(&Change::StoreRetired { node, store }));
@@ -184,7 +183,8 @@ fn forced_recovery() {
     invite(&mut t, TOKEN);
     t.op(join(TOKEN, 1)).unwrap();
     let lost = vec![(NodeId(2), 22), (NodeId(5), 55)];
-    let (node, last) = (NodeId(1), 7);
+    let node = NodeId(1);
+    let last = 7;
     t.op(Op::Recover { node, last, lost }).unwrap();
     let recoveries = member::recoveries(&t.meta.read()).unwrap();
     assert_eq!(recoveries[0].lost, [NodeId(2), NodeId(5)]);
@@ -221,13 +221,15 @@ fn two_members() -> Tree {
 }
 
 fn replace_key(old: u8, new: u8) -> Op {
-    let (old, new) = ([old; 32], [new; 32]);
+    let old = [old; 32];
+    let new = [new; 32];
     Op::ReplaceKey { old, new }
 }
 
 #[test]
 fn tokens_end_with_their_issuer() {
-    let (node, store) = (NodeId(2), 2);
+    let node = NodeId(2);
+    let store = 2;
     let replace = |step| Op::ReplaceStore { node, store, step };
     let recover = Op::Recover {
         node: NodeId(1),
@@ -283,7 +285,8 @@ fn a_replaced_key_never_returns() {
     t.op(replace_key(2, 5)).unwrap();
     assert_eq!(t.op(replace_key(9, 2)), Err(FsError::Invalid));
     assert_eq!(t.op(join(TOKEN, 2)), Err(NotOwner));
-    let (node, identity) = (NodeId(2), identity(2));
+    let node = NodeId(2);
+    let identity = identity(2);
     assert_eq!(
         t.op(Op::UpdateMember { node, identity }),
         Err(FsError::Busy)

@@ -30,7 +30,8 @@ fn reserving(bytes: u64, inodes: u64) -> (Tree, SessionId, InodeNo) {
     for (bytes, inodes) in [(Some(bytes), None), (None, Some(inodes))] {
         t.op(Op::SetMinFree { bytes, inodes }).unwrap();
     }
-    let (session, ino) = (t.session(1, 1), t.make(create(ROOT, "f")));
+    let session = t.session(1, 1);
+    let ino = t.make(create(ROOT, "f"));
     (t, session, ino)
 }
 
@@ -45,7 +46,8 @@ fn as_user(t: &mut Tree, s: SessionId, op: Op) -> Result<(), FsError> {
 }
 
 fn write_block(ino: InodeNo, block: u64) -> Op {
-    let (at, kill_priv) = (WriteAt::Offset(block * BLOCK), KillPriv::No);
+    let at = WriteAt::Offset(block * BLOCK);
+    let kill_priv = KillPriv::No;
     Op::Write { ino, at, kill_priv }
 }
 
@@ -85,7 +87,9 @@ fn only_root_uses_the_reserved_inodes() {
 fn a_user_can_remove_but_not_copy_for_a_snapshot() {
     let (mut t, s, f) = reserving(u64::MAX, u64::MAX);
     t.write(f, 0, 8192).0.unwrap();
-    let (name, kind, pin) = ("s".into(), SnapshotKind::Named, None);
+    let name = "s".into();
+    let kind = SnapshotKind::Named;
+    let pin = None;
     t.op(Op::TakeSnapshot { name, kind, pin }).unwrap();
     assert_eq!(as_user(&mut t, s, write_block(f, 0)), Err(FsError::NoSpace));
     t.write(f, 0, 1).0.unwrap();

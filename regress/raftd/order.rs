@@ -119,7 +119,8 @@ fn the_limits_are_exact_after_a_restart() {
     let log = &mut node.log;
     node.rt.block_on(async {
         let id = log_id(CHECKPOINTED);
-        let (before, after) = (log_id(CHECKPOINTED - 1), log_id(CHECKPOINTED + 1));
+        let before = log_id(CHECKPOINTED - 1);
+        let after = log_id(CHECKPOINTED + 1);
         assert!(log.truncate_after(Some(before)).await.is_err());
         assert!(log.purge(after).await.is_err());
         log.truncate_after(Some(id)).await.unwrap();

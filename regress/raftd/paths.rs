@@ -33,7 +33,8 @@ fn a_search_ends_early_and_pauses_without_the_lock() {
         (last, Some(small), Some("/small/last"), 2),
         (first, Some(small), None, 2),
     ] {
-        let (files, mut batches) = (BTreeSet::from([file]), 0);
+        let files = BTreeSet::from([file]);
+        let mut batches = 0;
         let mut search = Search::new(&t.meta, || {
             t.checkpoint();
             batches += 1;

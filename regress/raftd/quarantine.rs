@@ -183,7 +183,8 @@ fn killed_while_installing_a_resync() {
     copy_to(&dir.0, &other.0);
     let mut node = Node::open(&other.0);
     files(&mut node, FILES..2 * FILES);
-    let (last, files) = (node.applied().unwrap(), node.dump());
+    let last = node.applied().unwrap();
+    let files = node.dump();
     drop(node);
     fs::rename(other.0.join("meta"), dir.0.join("meta.new")).unwrap();
     copy_to(&other.0.join("data"), &dir.0.join("data"));

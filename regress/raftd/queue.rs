@@ -100,7 +100,8 @@ fn apply_waits_at_the_memory_limit() {
     queue(&mut node, [small()]);
     let count = ((34 << 20) - before) / (store.queues().memory() - before);
     let writes = (0..count).map(|_| small());
-    let (from, to) = (node.end(), node.end() + count as u64);
+    let from = node.end();
+    let to = node.end() + count as u64;
     let entries = Vec::from_iter(
         (from..)
             .zip(writes)

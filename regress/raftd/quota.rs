@@ -160,7 +160,8 @@ fn limits_are_exact() {
     check_invariants_of(&t);
 
     // One limit changes and the other stays; 0 means unlimited.
-    let (bytes, inodes) = (Some(7), None);
+    let bytes = Some(7);
+    let inodes = None;
     t.op(Op::SetQuota {
         ino: d,
         bytes,
@@ -191,7 +192,9 @@ fn global_quota() {
     assert_eq!(t.write(f, 3 * BLOCK, 1).0, Err(Over));
     // The capacity is enforced independently.
     t.op(set(ROOT, 1000, 0)).unwrap();
-    let (node, bytes, inodes) = (NodeId(1), 8 * BLOCK, 100);
+    let node = NodeId(1);
+    let bytes = 8 * BLOCK;
+    let inodes = 100;
     t.op(Op::Capacity {
         node,
         bytes,
@@ -218,7 +221,9 @@ fn statfs_shows_the_smallest_limit() {
         let blocks = (s.bytes / BLOCK, s.bytes_free / BLOCK);
         (blocks.0, blocks.1, s.inodes, s.inodes_free)
     };
-    let (node, bytes, inodes) = (NodeId(1), 100 * BLOCK, 50);
+    let node = NodeId(1);
+    let bytes = 100 * BLOCK;
+    let inodes = 50;
     t.op(Op::Capacity {
         node,
         bytes,
@@ -369,7 +374,8 @@ fn a_recreated_quota_is_rescanned() {
 /// Despite concurrent changes, the scan ends up charging exactly the files beneath the directory.
 #[test]
 fn quota_scan_with_concurrent_changes() {
-    let (mut changes, mut crossed) = (0, 0);
+    let mut changes = 0;
+    let mut crossed = 0;
     for seed in 0..40 {
         let mut t = Tree::new();
         let mut rng = Rng(seed);
@@ -395,7 +401,8 @@ fn quota_scan_with_concurrent_changes() {
             t.op(Op::ScanQuota { tree, max: 1 }).unwrap();
             for k in 0..6 {
                 let any = |rng: &mut Rng| dirs[rng.below(dirs.len() as u64) as usize];
-                let (from, to) = (any(&mut rng), any(&mut rng));
+                let from = any(&mut rng);
+                let to = any(&mut rng);
                 let name = |rng: &mut Rng| format!("n{}", rng.below(60));
                 let op = match rng.below(8) {
                     0 => create(to, &format!("c{n}.{k}")),

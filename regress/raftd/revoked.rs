@@ -38,11 +38,13 @@ impl Scene {
     fn new() -> Scene {
         let mut t = Tree::new();
         t.op(Op::SetClusterVersion(SINCE)).unwrap();
-        let (mut a, b) = ((t.session(1, 1), 1), (t.session(2, 1), 1));
+        let mut a = (t.session(1, 1), 1);
+        let b = (t.session(2, 1), 1);
         let dir = t.make(mkdir(ROOT, "new"));
         let scope = InodeSet::of([dir]);
         t.by(&mut a, Op::AcquirePartial { scope });
-        let (since, pending) = (t.index, Vec::new());
+        let since = t.index;
+        let pending = Vec::new();
         Scene {
             t,
             a,
@@ -174,9 +176,11 @@ fn a_file_in_an_existing_directory_is_not_delegated() {
 
 #[test]
 fn random_conflicts() {
-    let (mut whole, mut cut_short) = (0, 0);
+    let mut whole = 0;
+    let mut cut_short = 0;
     for seed in 1..=40 {
-        let (mut s, mut script) = (Scene::new(), Script::new(seed));
+        let mut s = Scene::new();
+        let mut script = Script::new(seed);
         let scope = s.t.holds().remove(0).scope;
         for count in [30, 30] {
             s.commit();
@@ -200,9 +204,10 @@ fn random_conflicts() {
             }
         }
         let pending = s.pending.len();
-        match s.commit() == pending {
-            true => whole += 1,
-            false => cut_short += 1,
+        if s.commit() == pending {
+            whole += 1;
+        } else {
+            cut_short += 1;
         }
     }
     assert!(whole > 2 && cut_short > 2, "{whole} {cut_short}");

@@ -111,12 +111,15 @@ fn history(dir: &Path, old: u64, new: u64) -> (Files, u64) {
 
 /// Reads all files, verifying their checksums and the counters.
 fn files(node: &Node) -> Files {
-    let (mut files, mut dirs, mut inodes) = (Files::new(), vec![(String::new(), ROOT)], 0);
+    let mut files = Files::new();
+    let mut dirs = vec![(String::new(), ROOT)];
+    let mut inodes = 0;
     let mut names = BTreeMap::<InodeNo, u32>::new();
     let load = |ino| inode::load(&node.store.meta().read(), ino).unwrap();
     while let Some((path, dir)) = dirs.pop() {
         let listed = dirent::readdir(&node.store.meta().read(), dir, Cookie(2), 1 << 30, false);
-        let (listed, before) = (listed.unwrap().0, dirs.len());
+        let listed = listed.unwrap().0;
+        let before = dirs.len();
         let counted = load(dir);
         let is_counted = |n: &u64| *n == listed.len() as u64;
         assert!(
@@ -170,7 +173,8 @@ fn salvaged(dir: &Path) -> (String, Files) {
 /// The offset, kind, index and body length of each record in the first segment.
 fn records(dir: &Path) -> Vec<(usize, u8, u64, usize)> {
     let bytes = fs::read(dir.join("wal/000001")).unwrap();
-    let (mut at, mut records) = (PAGE, Vec::new());
+    let mut at = PAGE;
+    let mut records = Vec::new();
     while bytes[at..].starts_with(b"dfWR") {
         let index = u64::from_le_bytes(bytes[at + 16..at + 24].try_into().unwrap());
         let len = u32::from_le_bytes(bytes[at + 24..at + 28].try_into().unwrap()) as usize;
@@ -344,7 +348,8 @@ fn salvage_rebuilds_an_old_or_missing_database_from_the_log() {
     let mut node = Node::open(&scratch.node());
     populate(&mut node, "new", 4);
     node.checkpoint();
-    let (want, last) = (files(&node), node.applied().unwrap());
+    let want = files(&node);
+    let last = node.applied().unwrap();
     purge(&mut node, last);
     drop(node);
     for database in [old, Vec::new(), vec![0x55; 1 << 16]] {
@@ -441,9 +446,10 @@ fn damage_to_an_adopted_file_is_reported_for_its_owner() {
     for line in ["/restored: data is newer", "/restored: lost"] {
         let dir = scratch.copy();
         let path = &backing_files(&dir)[&emptied.0];
-        match line.ends_with("lost") {
-            true => fs::remove_file(path).unwrap(),
-            false => change(path, |bytes| bytes[5] ^= 1),
+        if line.ends_with("lost") {
+            fs::remove_file(path).unwrap();
+        } else {
+            change(path, |bytes| bytes[5] ^= 1);
         }
         let (report, got) = salvaged(&dir);
         assert!(report.contains(line) && report.contains("snapshot s: removed"));
@@ -497,7 +503,8 @@ fn random_database_damage() {
     let seeds = std::env::var("SEEDS").map_or(20, |seeds| seeds.parse().unwrap());
     for seed in 0..seeds {
         println!("seed {seed}");
-        let (dir, mut r) = (scratch.copy(), Random::new(seed));
+        let dir = scratch.copy();
+        let mut r = Random::new(seed);
         change(&dir.join("meta/data.mdb"), |bytes| {
             let used = bytes.iter().rposition(|byte| *byte != 0).unwrap() / PAGE + 1;
             let page = r.below(used as u64) as usize * PAGE;
@@ -578,7 +585,8 @@ fn an_unreadable_last_page_is_not_a_torn_tail() {
     // Make the page on which the last entry begins the last one.
     let dir = scratch.copy();
     let (entry, ..) = records(&dir).into_iter().rfind(|r| r.1 == ENTRY).unwrap();
-    let (segment, page) = (dir.join("wal/000001"), entry / PAGE);
+    let segment = dir.join("wal/000001");
+    let page = entry / PAGE;
     change(&segment, |bytes| bytes[(page + 1) * PAGE..].fill(0));
     // The scan reads the header, then the whole segment and, if that fails, each page.
     let inject = format!("inject=pread64:error=EIO:when=2..{}+{}", page + 3, page + 1);

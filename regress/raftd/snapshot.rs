@@ -64,7 +64,8 @@ fn the_quota_of_a_removed_directory_is_not_listed() {
     let mut m = Model::new();
     let [stays, goes] = ["stays", "goes"].map(|name| {
         let ino = attr_of(m.run(mkdir(ROOT, name), b"")).ino;
-        let (bytes, inodes) = (Some(BLOCK), None);
+        let bytes = Some(BLOCK);
+        let inodes = None;
         m.run(Op::SetQuota { ino, bytes, inodes }, b"").unwrap();
         ino
     });
@@ -92,7 +93,8 @@ fn a_hole_that_was_cut_off_stays_a_hole() {
     m.run(setattr(f, size(3 * EXTENT_BYTES)), b"").unwrap();
     m.take();
     m.run(setattr(f, size(0)), b"").unwrap();
-    let (second, third) = (m.take(), m.take());
+    let second = m.take();
+    let third = m.take();
     m.write(f, EXTENT_BYTES, b"later").unwrap();
     for id in [third, second] {
         m.compare();
@@ -131,7 +133,8 @@ fn a_purge_takes_several_steps_between_other_changes() {
     for f in &files {
         m.write(*f, BLOCK, b"old").unwrap();
     }
-    let (first, second) = (m.take(), m.take());
+    let first = m.take();
+    let second = m.take();
     for (n, f) in files.iter().enumerate().take(300) {
         m.write(*f, BLOCK, b"new").unwrap();
         m.run(unlink(ROOT, &format!("f{n}")), b"").unwrap();
@@ -174,7 +177,9 @@ fn on_a_full_disk_only_copies_fail() {
     let f = m.create("f");
     m.write(f, 0, &PAGE).unwrap();
     m.take();
-    let (node, bytes, inodes) = (NodeId(1), 0, 0);
+    let node = NodeId(1);
+    let bytes = 0;
+    let inodes = 0;
     let full = Op::Capacity {
         node,
         bytes,
@@ -242,7 +247,9 @@ fn full_metadata_takes_only_the_versions_of_removals() {
     let id = m.take();
     let new = m.create("new");
     m.run(setattr(saved, size(0)), b"").unwrap();
-    let (node, bytes, inodes) = (NodeId(1), u64::MAX, 0);
+    let node = NodeId(1);
+    let bytes = u64::MAX;
+    let inodes = 0;
     let full = Op::Capacity {
         node,
         bytes,
@@ -278,7 +285,9 @@ fn an_export_cannot_let_removals_overflow_a_full_disk() {
         };
         m.run(set, &[1; 64 << 10]).unwrap();
     }
-    let (node, bytes, inodes) = (NodeId(1), u64::MAX, 0);
+    let node = NodeId(1);
+    let bytes = u64::MAX;
+    let inodes = 0;
     let full = Op::Capacity {
         node,
         bytes,
@@ -308,7 +317,8 @@ fn a_long_truncation_is_prepared_in_steps() {
         m.write(ino, extent * EXTENT_BYTES + BLOCK, b"old").unwrap();
     }
     m.take();
-    let (mut start, end) = (0, u64::MAX);
+    let mut start = 0;
+    let end = u64::MAX;
     let next = |m: &Model, start| snapshot::next_to_copy(&m.t.meta.read(), ino, start..end);
     while let Some(after) = next(&m, start).unwrap() {
         m.run(Op::CopyExtents { ino, start, end }, b"").unwrap();
@@ -331,7 +341,8 @@ fn a_failed_truncation_frees_the_copies_that_no_change_has_needed() {
     m.write(ino, 0, b"before").unwrap();
     let copy = |m: &mut Model| {
         for _ in 0..10 {
-            let (start, end) = (0, u64::MAX);
+            let start = 0;
+            let end = u64::MAX;
             m.run(Op::CopyExtents { ino, start, end }, b"").unwrap();
         }
     };
@@ -355,7 +366,8 @@ fn a_failed_truncation_frees_the_copies_that_no_change_has_needed() {
 fn a_hold_lasts_until_it_is_released_or_its_restores_end() {
     let mut t = Tree::new();
     t.op(take("s", SnapshotKind::Named, None)).unwrap();
-    let (id, path) = (t.index, |text: &str| TreePath(text.into()));
+    let id = t.index;
+    let path = |text: &str| TreePath(text.into());
     let begin = |to| Op::BeginRestore { source: id, to };
     let is_held = |t: &mut Tree, op| {
         t.op(op).unwrap();
@@ -394,7 +406,10 @@ fn apply_refuses_an_early_drop_of_a_protected_snapshot() {
     let [old, held, source, unannounced, newest] =
         ["a", "b", "c", "d", "e"].map(|n| new(n, every(1)));
     let [never, _] = ["f", "g"].map(|name| new(name, every(2)));
-    let (period, grace, is_held, to) = (2, Grace::Never, true, TreePath("/".into()));
+    let period = 2;
+    let grace = Grace::Never;
+    let is_held = true;
+    let to = TreePath("/".into());
     let protected = [named, held, source, newest, never];
     t.op(Op::AnnounceDrops([&[old], &protected[..]].concat()))
         .unwrap();
@@ -416,7 +431,8 @@ fn apply_refuses_an_early_drop_of_a_protected_snapshot() {
 
 #[test]
 fn an_ended_schedule_takes_no_snapshot() {
-    let (mut t, period) = (Tree::new(), 60);
+    let mut t = Tree::new();
+    let period = 60;
     t.op(Op::SetClusterVersion(18)).unwrap();
     for (name, keep, expected) in [("a", 1, Ok(())), ("b", 0, Err(FsError::NotFound))] {
         t.op(Op::SetSchedule(Schedule { period, keep })).unwrap();

@@ -112,7 +112,8 @@ impl Model {
     }
 
     pub fn write(&mut self, ino: InodeNo, offset: u64, bytes: &[u8]) -> Outcome {
-        let (at, kill_priv) = (WriteAt::Offset(offset), KillPriv::No);
+        let at = WriteAt::Offset(offset);
+        let kill_priv = KillPriv::No;
         self.run(Op::Write { ino, at, kill_priv }, bytes)
     }
 
@@ -136,7 +137,8 @@ impl Model {
             Some(DataOwner::File { ino, .. }) => ino,
             _ => return outcome,
         };
-        let (got, want) = (&self.live()[&owner], &self.copies[&snapshot][&source]);
+        let got = &self.live()[&owner];
+        let want = &self.copies[&snapshot][&source];
         assert!(got.attr.size == want.attr.size && got.data == want.data);
         outcome
     }
@@ -149,7 +151,8 @@ impl Model {
     }
 
     pub fn take(&mut self) -> u64 {
-        let (name, kind) = (format!("s{}", self.t.index), SnapshotKind::Named);
+        let name = format!("s{}", self.t.index);
+        let kind = SnapshotKind::Named;
         let pin = None;
         self.run(Op::TakeSnapshot { name, kind, pin }, b"").unwrap();
         self.copies.insert(self.t.index, self.live());
@@ -174,7 +177,9 @@ impl Model {
 
     /// A full copy of the tree, made without the code for snapshots.
     fn live(&self) -> BTreeMap<InodeNo, File> {
-        let (v, mut all, mut todo) = (self.t.meta.read(), BTreeMap::new(), vec![ROOT]);
+        let v = self.t.meta.read();
+        let mut all = BTreeMap::new();
+        let mut todo = vec![ROOT];
         while let Some(ino) = todo.pop() {
             let inode = inode::load(&v, ino).unwrap();
             let entries = dirent::readdir(&v, ino, Cookie(0), usize::MAX, false);
@@ -219,7 +224,8 @@ impl Model {
 
     /// Lists a directory in small pages, and checks that lookup and the list by name agree.
     fn list(tree: &snapshot::Tree, dir: InodeNo) -> Vec<Dirent> {
-        let (mut entries, mut next) = (Vec::new(), Some(Cookie(0)));
+        let mut entries = Vec::new();
+        let mut next = Some(Cookie(0));
         while let Some(after) = next {
             let page = tree.readdir(dir, after, 80, false).unwrap();
             entries.extend(page.0);
@@ -255,9 +261,10 @@ impl Model {
                         _ => Data::new(),
                     },
                     xattrs: xattrs.map(|(n, v)| (n.to_vec(), v.to_vec())).collect(),
-                    entries: match inode.is_dir() {
-                        true => Model::list(&tree, *ino),
-                        false => Vec::new(),
+                    entries: if inode.is_dir() {
+                        Model::list(&tree, *ino)
+                    } else {
+                        Vec::new()
                     },
                 };
                 assert!(got == *want, "snapshot {id}:\n{got:?}\n{want:?}");
@@ -274,7 +281,8 @@ impl Model {
         let snapshots = snapshot::list(&v).unwrap().into_iter();
         let sum: u64 = snapshots.map(|s| s.kept.size()).sum();
         assert_eq!(sum, superblock::load(&v).unwrap().snapshots.kept.size());
-        let (mut listed, mut next) = (Vec::new(), Some(ROOT));
+        let mut listed = Vec::new();
+        let mut next = Some(ROOT);
         while let Some(from) = next {
             let page = file::list(&v, from, 7).unwrap();
             listed.extend(page.files.iter().map(|(file, _)| *file));
@@ -319,10 +327,8 @@ fn offset(rng: &mut Rng) -> u64 {
 
 /// Tries to restore the files of a snapshot, until one is adopted and replaces `name`.
 fn restore(m: &mut Model, id: u64, name: &str) {
-    let (ino, mut sources) = (
-        m.create("new"),
-        Vec::from_iter(m.copies[&id].keys().copied()).into_iter(),
-    );
+    let ino = m.create("new");
+    let mut sources = Vec::from_iter(m.copies[&id].keys().copied()).into_iter();
     if sources.any(|source| m.adopt(ino, id, source).is_ok()) {
         let _ = m.run(rename(ROOT, "new", ROOT, name), b"");
     }
@@ -338,12 +344,15 @@ fn random_step(m: &mut Model, rng: &mut Rng) {
         Vec::from_iter(found.map(|(ino, _)| *ino).chain([ROOT]))
     };
     let dirs = of_kind(S_IFDIR);
-    let (dir, other) = (pick(rng, &dirs), pick(rng, &dirs));
+    let dir = pick(rng, &dirs);
+    let other = pick(rng, &dirs);
     let ino = pick(rng, &of_kind(S_IFREG));
     let any = pick(rng, &Vec::from_iter(inodes.iter().map(|(ino, _)| *ino)));
-    let (name, new_name) = (pick(rng, &NAMES), pick(rng, &NAMES));
+    let name = pick(rng, &NAMES);
+    let new_name = pick(rng, &NAMES);
     let bytes = vec![1 + rng.below(255) as u8; 1 + rng.below(12) as usize];
-    let (check, kill_priv) = (PermCheck::Kernel, KillPriv::No);
+    let check = PermCheck::Kernel;
+    let kill_priv = KillPriv::No;
     let ids = Vec::from_iter(m.copies.keys().copied());
     let op = match rng.below(49) {
         0..=2 if inodes.iter().filter(|(_, i)| i.nlink > 0).count() < 9 => create(dir, name),
@@ -420,10 +429,12 @@ fn random_step(m: &mut Model, rng: &mut Rng) {
 #[test]
 fn snapshots_match_full_copies() {
     let seeds = std::env::var("SEEDS").map_or(20, |n| n.parse().unwrap());
-    let (mut copies, mut adoptions) = (0, 0);
+    let mut copies = 0;
+    let mut adoptions = 0;
     for seed in 0..seeds {
         println!("seed {seed}");
-        let (mut m, mut rng) = (Model::new(), Rng(seed));
+        let mut m = Model::new();
+        let mut rng = Rng(seed);
         for step in 1..=1000 {
             random_step(&mut m, &mut rng);
             if step % 10 == 0 {

@@ -172,7 +172,8 @@ impl Node {
 
     /// Like `apply_until`, but the file I/O may still be queued afterwards.
     fn apply_metadata(&mut self, from: u64, to: u64) {
-        let (log, sm) = (&mut self.log, &mut self.sm);
+        let log = &mut self.log;
+        let sm = &mut self.sm;
         self.rt.block_on(async {
             let mut reader = log.get_log_reader().await;
             let mut from = from;
@@ -452,7 +453,8 @@ impl Model {
                 }
                 (Op::Write { ino, .. }, Reply::Written { offset, .. }) => {
                     let bytes = cmd.payload.bytes().unwrap();
-                    let (from, to) = (*offset as usize, *offset as usize + bytes.len());
+                    let from = *offset as usize;
+                    let to = *offset as usize + bytes.len();
                     let file = self.0.get_mut(ino).unwrap();
                     file.resize(file.len().max(to), 0);
                     file[from..to].copy_from_slice(&bytes);
@@ -811,7 +813,9 @@ fn a_paused_file_has_the_data_for_its_size() {
     let reads = AtomicU32::new(0);
     std::thread::scope(|scope| {
         let store = node.store.clone();
-        let (stop, reads, rt) = (&stop, &reads, node.rt.handle().clone());
+        let stop = &stop;
+        let reads = &reads;
+        let rt = node.rt.handle().clone();
         scope.spawn(move || {
             let mut last = 0;
             while !stop.load(Ordering::Relaxed) {
@@ -1041,7 +1045,8 @@ fn replay_preallocates_only_available_space() {
     };
     let mut node = Node::open(&dir.0);
     node.run(head());
-    let (f, g) = (node.create("f"), node.create("g"));
+    let f = node.create("f");
+    let g = node.create("g");
     let reserve = |ino, len| Op::Fallocate {
         ino,
         what: Fallocate {

@@ -37,7 +37,8 @@ impl Proposer {
     }
 
     fn propose(&mut self, t: &mut Tree, op: Op) -> (Verdict, Effects) {
-        let (session, seq) = (self.0, self.1 + 1);
+        let session = self.0;
+        let seq = self.1 + 1;
         let acked = self.1;
         let applied = t.apply(&Command {
             origin: Some(Origin {
@@ -72,13 +73,15 @@ fn path(text: &str) -> TreePath {
 }
 
 fn steps(steps: &[Step]) -> Op {
-    let (conditions, steps) = (Vec::new(), steps.to_vec());
+    let conditions = Vec::new();
+    let steps = steps.to_vec();
     Op::Transaction(Transaction { conditions, steps })
 }
 
 fn test(text: &str, expect: Expect) -> Op {
     let path = path(text);
-    let (conditions, steps) = (vec![Condition { path, expect }], Vec::new());
+    let conditions = vec![Condition { path, expect }];
+    let steps = Vec::new();
     Op::Transaction(Transaction { conditions, steps })
 }
 
@@ -87,12 +90,14 @@ fn rm(text: &str) -> Step {
 }
 
 fn md(text: &str) -> Step {
-    let (path, access) = (path(text), ACCESS);
+    let path = path(text);
+    let access = ACCESS;
     Step::Mkdir { path, access }
 }
 
 fn mv(from: &str, to: &str, exchange: bool) -> Step {
-    let (from, to) = (path(from), path(to));
+    let from = path(from);
+    let to = path(to);
     Step::Rename { from, to, exchange }
 }
 
@@ -125,7 +130,8 @@ fn conditions() {
     t.op(setattr(f, chmod(0o600))).unwrap();
     assert!(holds(&mut t, "/d/f", first));
     t.write(f, 0, 1).0.unwrap();
-    let (number, found) = (0, Some(Version::of(&t.attr(f))));
+    let number = 0;
+    let found = Some(Version::of(&t.attr(f)));
     let failed = Reply::Aborted(Abort::Condition { number, found });
     assert_eq!(t.op(test("/d/f", first)), Ok(failed));
     t.op(unlink(d, "f")).unwrap();
@@ -140,7 +146,9 @@ fn a_failed_step_undoes_the_others() {
         let mut t = Tree::new();
         let mut session = Proposer::new(&mut t, 1);
         let d = t.make(mkdir(ROOT, "d"));
-        let (ino, bytes, inodes) = (d, Some(1 << 30), None);
+        let ino = d;
+        let bytes = Some(1 << 30);
+        let inodes = None;
         t.op(Op::SetQuota { ino, bytes, inodes }).unwrap();
         for name in ["old", "gone", "moved"] {
             let ino = t.make(create(d, name));
@@ -189,7 +197,9 @@ fn step_errors() {
     let late = t.make(mkdir(ROOT, "late"));
     let fits = session.put(&mut t, "/late/f", 1);
     let too_large = session.put(&mut t, "/late/g", 9000);
-    let (ino, bytes, inodes) = (late, Some(2 * BLOCK), None);
+    let ino = late;
+    let bytes = Some(2 * BLOCK);
+    let inodes = None;
     t.op(Op::SetQuota { ino, bytes, inodes }).unwrap();
     let mut lost_write = session.put(&mut t, "/x", 1);
     if let Step::Put { staged, .. } = &mut lost_write {
@@ -238,7 +248,8 @@ fn a_staged_file_ends_with_its_session_unless_it_is_put() {
 #[test]
 fn a_delegation_blocks_only_transactions_that_concern_it() {
     let mut t = Tree::new();
-    let (mut holder, mut other) = (Proposer::new(&mut t, 1), Proposer::new(&mut t, 2));
+    let mut holder = Proposer::new(&mut t, 1);
+    let mut other = Proposer::new(&mut t, 2);
     let held = t.make(mkdir(ROOT, "held"));
     t.make(mkdir(ROOT, "free"));
     t.make(mkdir(ROOT, "third"));
@@ -261,7 +272,8 @@ fn a_delegation_blocks_only_transactions_that_concern_it() {
 #[test]
 fn a_revoked_delegation_loses_what_a_transaction_has_changed() {
     let mut t = Tree::new();
-    let (mut holder, mut other) = (Proposer::new(&mut t, 1), Proposer::new(&mut t, 2));
+    let mut holder = Proposer::new(&mut t, 1);
+    let mut other = Proposer::new(&mut t, 2);
     t.op(Op::SetClusterVersion(16)).unwrap();
     let next = t.make(mkdir(ROOT, "next"));
     let scope = InodeSet::of([t.make(mkdir(next, "sub"))]);
@@ -275,10 +287,8 @@ fn a_revoked_delegation_loses_what_a_transaction_has_changed() {
             .scope
             .covers(&scope)
     };
-    let (moved, put) = (
-        mv("/next", "/live", false),
-        other.put(&mut t, "/live/sub/f", 1),
-    );
+    let moved = mv("/next", "/live", false);
+    let put = other.put(&mut t, "/live/sub/f", 1);
     other.propose(&mut t, steps(&[moved.clone(), put.clone(), rm("/none")]));
     assert!(is_kept(&t));
     other.propose(&mut t, steps(&[moved, put]));
@@ -318,7 +328,8 @@ fn the_cache_scope_has_each_directory_that_loses_a_name() {
             t.make(symlink(ROOT, "link", "a"));
             let both = [&before[..], std::slice::from_ref(step)].concat();
             let (ahead, own) = both.split_at(if is_joined { 0 } else { before.len() });
-            let (ahead, own) = (steps(ahead), steps(own));
+            let ahead = steps(ahead);
+            let own = steps(own);
             let moved = Proposed::new(&[&ahead]).components.moved;
             let mut proposed = Proposed::new(&[&own]);
             proposed.resolve(&t.meta.read(), |name| moved.contains(name));
@@ -341,7 +352,8 @@ fn the_cache_scope_has_each_directory_that_loses_a_name() {
 #[test]
 fn an_rmdir_under_a_delegation_widens_the_cache_scope() {
     let mut t = Tree::new();
-    let (dir, own) = (t.make(mkdir(ROOT, "d")), steps(&[rm("/d/f")]));
+    let dir = t.make(mkdir(ROOT, "d"));
+    let own = steps(&[rm("/d/f")]);
     for (name, want) in [("d", InodeSet::all()), ("other", InodeSet::of([dir]))] {
         let items = postcard::to_stdvec(&(time(0), 0u32, rmdir(ROOT, name))).unwrap();
         let batch = Op::Batch {

@@ -376,10 +376,12 @@ fn batches_are_bounded_by_bytes() {
 fn streamed_entries_do_not_keep_evicted_payloads() {
     let dir = Dir::new("prefetch");
     let mut opts = small();
-    (opts.wal.segment_size, opts.cache_bytes) = (4 << 20, 250_000);
+    opts.wal.segment_size = 4 << 20;
+    opts.cache_bytes = 250_000;
     let mut log = LogStore::open_with(&dir.0, &opts).unwrap();
     let mut reader = block(log.get_log_reader());
-    let (mut buffers, mut streamed) = (Vec::new(), Vec::new());
+    let mut buffers = Vec::new();
+    let mut streamed = Vec::new();
     for index in 0..10 {
         let entry = entry(1, index, 100_000);
         if let EntryPayload::Normal(command) = &entry.payload {
@@ -484,7 +486,8 @@ fn reads_return_the_latest_entry_at_each_index() {
         let dir = Dir::new("last");
         let mut log = LogStore::open_with(&dir.0, &opts).unwrap();
         let mut terms: BTreeMap<u64, u64> = BTreeMap::new();
-        let (mut next, mut term) = (0, 1);
+        let mut next = 0;
+        let mut term = 1;
         for _ in 0..150 {
             let first = terms.first_key_value().map_or(next, |(first, _)| *first);
             let some = first + below(next - first + 1);
@@ -492,7 +495,8 @@ fn reads_return_the_latest_entry_at_each_index() {
                 0 if first < some => {
                     block(log.truncate_after(Some(log_id(terms[&(some - 1)], some - 1)))).unwrap();
                     terms.split_off(&some);
-                    (next, term) = (some, term + 1);
+                    next = some;
+                    term = term + 1;
                 }
                 1 if first < some => {
                     wait_until("all is on disk", || *log.flushed().borrow() + 1 >= next);
@@ -533,7 +537,8 @@ fn a_torn_tail_is_cut_at_every_byte() {
     let after = image(&dir.0);
     drop(log);
     let name = PathBuf::from("000001");
-    let (old, new) = (&before[&name], &after[&name]);
+    let old = &before[&name];
+    let new = &after[&name];
     let differs = |i: &usize| old[*i] != new[*i];
     let first = (0..new.len()).find(differs).unwrap();
     let last = (0..new.len()).rfind(differs).unwrap();
@@ -653,7 +658,8 @@ fn an_unmarked_tail_is_rewritten() {
     assert_eq!(segments(&mut log), [1, 2, 2]);
     // A crash at any byte of that mark, with or without garbage after it.
     let name = Path::new("000002");
-    let (old, new) = (&spareless[name], &image(&in_place.0)[name]);
+    let old = &spareless[name];
+    let new = &image(&in_place.0)[name];
     let changed = Vec::from_iter((0..new.len()).filter(|i| old[*i] != new[*i]));
     assert!(changed.len() > 8);
     for (&cut, rest) in changed.iter().zip([0, 0xa5].into_iter().cycle()) {
@@ -750,7 +756,8 @@ fn a_reader_keeps_its_segment() {
         use std::os::unix::fs::MetadataExt;
         fs::metadata(dir.0.join(name)).map(|m| m.ino()).ok()
     };
-    let (first, second) = (inode("000001"), inode("000005"));
+    let first = inode("000001");
+    let second = inode("000005");
     assert!(first.is_some() && second.is_some());
     block(log.purge(log_id(1, 28))).unwrap();
     let last = vec![entry(1, 30, 10)];
@@ -1171,7 +1178,8 @@ fn nothing_acknowledged_is_lost_to_kill_on_a_full_disk() {
 }
 
 fn kill_again_and_again(wal: &Path, full: bool) {
-    let (mut acked, mut purged) = (None, None);
+    let mut acked = None;
+    let mut purged = None;
     for round in 0..15u64 {
         let mut child = std::process::Command::new(std::env::current_exe().unwrap())
             .args(["child", "--exact", "--nocapture"])

@@ -29,7 +29,8 @@ fn segment(kind: Kind, index: u64, body: &[u8]) -> Vec<u8> {
     let mut out = [b"dfsdwal1".into(), words(&[1, 0, SIZE as u64])].concat();
     out.extend(crc32c::crc32c(&out).to_le_bytes());
     out.resize(4096, 0);
-    let (base, mut chain) = (words(&[1, 4096, 0, 1, 0, 0, 0]), 0);
+    let base = words(&[1, 4096, 0, 1, 0, 0, 0]);
+    let mut chain = 0;
     for (kind, index, body) in [(Kind::Base, 0, &base[..]), (kind, index, body)] {
         let len_and_crc = body.len() as u64 | u64::from(crc32c::crc32c(body)) << 32;
         let rest = words(&[0, index, len_and_crc]);

@@ -67,9 +67,10 @@ pub fn bytes(v: &View<'_>, ino: InodeNo) -> usize {
 }
 
 pub fn blocks(bytes: usize) -> u64 {
-    match bytes <= INLINE_MAX {
-        true => 0,
-        false => (bytes as u64).div_ceil(BLOCK),
+    if bytes <= INLINE_MAX {
+        0
+    } else {
+        (bytes as u64).div_ceil(BLOCK)
     }
 }
 
@@ -296,7 +297,8 @@ fn space_accounting() {
     let f = t.make(create(ROOT, "f"));
     let node = NodeId(1);
     // Two inodes, and four more records.
-    let (bytes, inodes) = (6 * BLOCK, 6);
+    let bytes = 6 * BLOCK;
+    let inodes = 6;
     t.op(Op::Capacity {
         node,
         bytes,
@@ -352,7 +354,8 @@ fn acl_and_mode() {
     // chmod changes the mask, not the group entry.
     t.op(setattr(f, chmod(0o600))).unwrap();
     let mut want = named(0);
-    (want[6], want[30]) = (6, 0);
+    want[6] = 6;
+    want[30] = 0;
     assert_eq!(t.get(f, ACL_ACCESS).unwrap(), want);
     // Removing the ACL keeps the mode, and is idempotent.
     t.remove(f, ACL_ACCESS).unwrap();

@@ -60,11 +60,12 @@ struct Options {
 }
 
 fn usage(linux: bool) -> ! {
-    match linux {
-        true => eprintln!(
+    if linux {
+        eprintln!(
             "usage: {LINUX_NAME} spec directory [-fnrsvw] [-N namespace] [-o options] [-t type]"
-        ),
-        false => eprintln!("usage: mount_dfs [-uv] [-o options] [-s socket] [spec] directory"),
+        );
+    } else {
+        eprintln!("usage: mount_dfs [-uv] [-o options] [-s socket] [spec] directory");
     }
     std::process::exit(1)
 }
@@ -80,11 +81,13 @@ fn main() {
     log::log_init(if linux { LINUX_NAME } else { "mount_dfs" }, true, false);
     // unix: the control socket.  rpath: resolving symbolic links above a mount point.
     restrict("stdio unix rpath");
-    let options = match linux {
-        true => options_linux(args),
-        false => options_bsd(args),
+    let options = if linux {
+        options_linux(args)
+    } else {
+        options_bsd(args)
     };
-    let (directory, socket) = (options.directory.display(), options.socket.display());
+    let directory = options.directory.display();
+    let socket = options.socket.display();
 
     let stream = connect(&options).unwrap_or_else(|e| fatal!(e, "connect: {socket}"));
     let mut connection = Connection::new(stream.into(), CTL_FRAME_MAX);
@@ -104,12 +107,13 @@ fn main() {
         return;
     }
 
-    let req = match options.unmount {
-        true => CtlReq::Umount(mount.id),
-        false => CtlReq::Mount(CtlAttach {
+    let req = if options.unmount {
+        CtlReq::Umount(mount.id)
+    } else {
+        CtlReq::Mount(CtlAttach {
             mount: mount.id,
             ..options.attach
-        }),
+        })
     };
     match action(&mut connection, &req) {
         Ok(CtlResult::Ok) => (),
@@ -215,7 +219,8 @@ fn options_bsd(args: impl Iterator<Item = OsString>) -> Options {
 /// Parses the arguments as Linux's mount(8) passes them: options may follow operands.
 fn options_linux(args: impl Iterator<Item = OsString>) -> Options {
     let mut options = Options::new();
-    let (mut operands, mut lists) = (Vec::new(), Vec::new());
+    let mut operands = Vec::new();
+    let mut lists = Vec::new();
     let mut rest: Vec<OsString> = args.collect();
     while !rest.is_empty() {
         let args = getopt(rest, "fN:no:rst:vw").unwrap_or_else(|| usage(true));
@@ -275,12 +280,14 @@ fn recv(connection: &mut Connection) -> Result<CtlRep, ImsgError> {
 
 /// Fetches the mounts, and `with_summary` also the summary for its cluster name, which is slower.
 fn show(connection: &mut Connection, with_summary: bool) -> Result<Status, ImsgError> {
-    let req = match with_summary {
-        true => CtlReq::ShowSummary,
-        false => CtlReq::ShowMounts,
+    let req = if with_summary {
+        CtlReq::ShowSummary
+    } else {
+        CtlReq::ShowMounts
     };
     send(connection, &req)?;
-    let (mut summary, mut mounts) = (None, Vec::new());
+    let mut summary = None;
+    let mut mounts = Vec::new();
     loop {
         match recv(connection)? {
             CtlRep::Summary(record) => summary = Some(record),
@@ -312,7 +319,8 @@ fn check_spec(spec: &str, cluster: &str, mount: &CtlMount) -> Result<(), String>
         return Err(format!("the cluster of this node is \"{cluster}\""));
     };
     if Path::new(subtree) != Path::new(&mount.subtree) {
-        let (point, subtree) = (&mount.point, &mount.subtree);
+        let point = &mount.point;
+        let subtree = &mount.subtree;
         return Err(format!("{point} has subtree \"{subtree}\" in dfsd.conf"));
     }
     Ok(())

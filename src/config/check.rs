@@ -49,7 +49,8 @@ pub struct Draft {
 
 /// Adds a peer, and reports an unusable or duplicate address, a duplicate ID or too many peers.
 pub fn add_peer(p: &mut Parser, draft: &mut Draft, peer: Peer, at: &Location) {
-    let (id, addr) = (peer.id, peer.addr);
+    let id = peer.id;
+    let addr = peer.addr;
     if addr.ip().is_unspecified() {
         p.error(at, format!("peer {}: not the address of a node", addr.ip()));
     }
@@ -58,7 +59,8 @@ pub fn add_peer(p: &mut Parser, draft: &mut Draft, peer: Peer, at: &Location) {
         p.error(at, format!("peer id {id} already used at {line}"));
     }
     if let Some((_, first)) = draft.peers.iter().find(|(other, _)| other.addr == addr) {
-        let (addr, line) = (print::addr(addr), first.relative_to(at));
+        let addr = print::addr(addr);
+        let line = first.relative_to(at);
         p.error(at, format!("peer {addr} already used at {line}"));
     }
     if draft.peers.len() == conf::VOTERS_MAX {
@@ -88,9 +90,10 @@ pub fn add_mount(p: &mut Parser, draft: &mut Draft, mount: Mount, at: &Location)
     }
     let other = draft.mounts.iter().find(|(m, _)| m.overlaps(&mount.point));
     if let Some((other, first)) = other {
-        let conflict = match other.point == mount.point {
-            true => "already used".into(),
-            false => format!("overlaps {}", other.point.display()),
+        let conflict = if other.point == mount.point {
+            "already used".into()
+        } else {
+            format!("overlaps {}", other.point.display())
         };
         let line = first.relative_to(at);
         p.error(at, format!("mount point {point} {conflict} at {line}"));
@@ -114,7 +117,8 @@ pub fn restrict_snapshot_mount(p: &mut Parser, mount: &mut Mount, at: &Location)
         ("wait", &mut mount.wait, false),
     ] {
         if *value != fixed && p.has_option(name) {
-            let (point, given) = (mount.point.display(), print::yesno(*value));
+            let point = mount.point.display();
+            let given = print::yesno(*value);
             let text = format!("mount {point}: snapshots and \"{name} {given}\": choose one");
             p.error(at, text);
         }
@@ -188,7 +192,8 @@ fn check_paths(p: &mut Parser, draft: &Draft) -> (PathBuf, PathBuf) {
     let (socket, socket_at) = draft.socket.clone().unzip();
     let data = data.unwrap_or_else(|| DEFAULTS.data.into());
     let socket = socket.unwrap_or_else(|| DEFAULTS.socket.into());
-    let (data_name, socket_name) = (data.display(), socket.display());
+    let data_name = data.display();
+    let socket_name = socket.display();
     if let Some(at) = data_at.as_ref().filter(|_| data == Path::new("/")) {
         p.error(at, "data /: dfsd needs a directory of its own");
     }
@@ -218,7 +223,8 @@ pub fn warn(conf: &Conf) {
     let local = conf.peers.iter().filter(|p| p.addr.ip().is_loopback());
     if local.clone().count() < voters {
         for peer in local {
-            let (id, ip) = (peer.id, peer.addr.ip());
+            let id = peer.id;
+            let ip = peer.addr.ip();
             log_warnx!("warning: peer {id}: other nodes cannot reach {ip}");
         }
     }

@@ -234,7 +234,8 @@ fn peer(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
     let before = p.errors.len();
     let mut options = PeerOptions::default();
     p.block("peer", PEER_OPTIONS, &mut options)?;
-    let (addr, descr) = (SocketAddr::new(ip, port), options.descr);
+    let addr = SocketAddr::new(ip, port);
+    let descr = options.descr;
     if let Some(id) = options.id {
         add_peer(p, draft, Peer { id, addr, descr }, at);
     } else if p.errors.len() == before {

@@ -174,7 +174,8 @@ fn check_lock(
     }
     let mut rules = hooks.iter().map(|(other, _)| &other.rule);
     if let Some(other) = rules.find(|other| other.lock.as_deref() == Some(lock)) {
-        let (lock, name) = (lock.display(), &other.name);
+        let lock = lock.display();
+        let name = &other.name;
         p.error(at, format!("lock {lock} already used by hook {name}"));
     }
 }
@@ -187,7 +188,8 @@ pub fn warn(conf: &Conf) {
     };
     for Hook { rule, command } in &conf.hooks {
         for program in programs(&command.run).filter(is_mounted) {
-            let (name, user) = (&rule.name, &command.user);
+            let name = &rule.name;
+            let user = &command.user;
             log_warnx!(
                 "warning: hook {name}: {program} is in a mount, so every node can run \
                  commands here as {user}: use a local copy"

@@ -89,9 +89,10 @@ pub struct Location {
 impl Location {
     /// "line 2", or "other.conf:2" if `error` is in another file.
     pub fn relative_to(&self, error: &Location) -> String {
-        match self.file == error.file {
-            true => format!("line {}", self.line),
-            false => self.to_string(),
+        if self.file == error.file {
+            format!("line {}", self.line)
+        } else {
+            self.to_string()
         }
     }
 }
@@ -207,9 +208,10 @@ impl Parser {
 
     /// Consumes the next token, which must be `kind`.
     pub fn require(&mut self, kind: &Kind) -> Parsed<()> {
-        match self.take(kind) {
-            true => Ok(()),
-            false => Err(self.expected(&kind.to_string())),
+        if self.take(kind) {
+            Ok(())
+        } else {
+            Err(self.expected(&kind.to_string()))
         }
     }
 
@@ -288,7 +290,8 @@ impl Parser {
             }
         }
         self.include_stack.pop();
-        (self.file, self.tokens) = (file, tokens);
+        self.file = file;
+        self.tokens = tokens;
         Ok(())
     }
 
@@ -390,7 +393,8 @@ impl Parser {
                 {
                     self.unclosed(opened);
                     // End the current statement, so that the next one is parsed normally.
-                    let (kind, line) = (Kind::Newline, self.location().line);
+                    let kind = Kind::Newline;
+                    let line = self.location().line;
                     self.tokens.push_front(Token { kind, line });
                     break;
                 }
@@ -410,7 +414,8 @@ impl Parser {
     }
 
     fn option<T>(&mut self, what: &str, table: &'static [Rule<T>], into: &mut T) -> Parsed<()> {
-        let (at, what) = (self.location(), format!("{what} option"));
+        let at = self.location();
+        let what = format!("{what} option");
         let word = self.word(&format!("a {what}"))?;
         self.apply_rule(&what, table, self.last_scope, &word, into, &at)?;
         match self.peek() {

@@ -159,9 +159,10 @@ fn print_hook(Hook { rule, command }: &Hook) -> String {
 }
 
 pub fn yesno(value: bool) -> &'static str {
-    match value {
-        true => "yes",
-        false => "no",
+    if value {
+        "yes"
+    } else {
+        "no"
     }
 }
 

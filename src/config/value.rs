@@ -55,7 +55,8 @@ impl Parser {
         {
             text += &self.word("a unit")?;
         }
-        let (low, high) = (print::size(*range.start()), print::size(*range.end()));
+        let low = print::size(*range.start());
+        let high = print::size(*range.end());
         let cause = match parse_size(&text) {
             Some(Some(n)) if range.contains(&n) => return Ok(n),
             Some(_) => format!("out of range ({low} to {high})"),
@@ -66,26 +67,31 @@ impl Parser {
 
     pub fn yesno(&mut self, into: &mut bool) -> Parsed<()> {
         *into = self.take_word("yes");
-        match *into || self.take_word("no") {
-            true => Ok(()),
-            false => Err(self.expected(&format!("yes or no after {}", self.rule))),
+        if *into || self.take_word("no") {
+            Ok(())
+        } else {
+            Err(self.expected(&format!("yes or no after {}", self.rule)))
         }
     }
 
     /// A string of 1 to `longest` bytes.
     pub fn text(&mut self, what: &str, longest: usize, at: &Location) -> Parsed<String> {
         let text = self.string("a string")?;
-        match (1..=longest).contains(&text.len()) {
-            true => Ok(text),
-            false => Err(self.error(at, format!("{what}: must be 1 to {longest} bytes long"))),
+        if (1..=longest).contains(&text.len()) {
+            Ok(text)
+        } else {
+            Err(self.error(at, format!("{what}: must be 1 to {longest} bytes long")))
         }
     }
 
     /// The path of a file or socket.
     pub fn path(&mut self, what: &str, longest: usize, at: &Location) -> Parsed<PathBuf> {
-        self.value(what, "a path", at, |text| match text.ends_with('/') {
-            true => Err("names a directory: add the file name".into()),
-            false => canonical_path(text, longest),
+        self.value(what, "a path", at, |text| {
+            if text.ends_with('/') {
+                Err("names a directory: add the file name".into())
+            } else {
+                canonical_path(text, longest)
+            }
         })
     }
 
@@ -115,9 +121,10 @@ impl Parser {
     /// A host name that is resolved later, if at all.
     pub fn host_name(&mut self, what: &str, at: &Location) -> Parsed<String> {
         self.value(what, "a host name", at, |name| {
-            match name.len() <= conf::PATH_MAX && is_host_name(name) {
-                true => Ok(name.into()),
-                false => Err("not a host name".into()),
+            if name.len() <= conf::PATH_MAX && is_host_name(name) {
+                Ok(name.into())
+            } else {
+                Err("not a host name".into())
             }
         })
     }
@@ -136,9 +143,10 @@ impl Parser {
 
 /// Formats a value as the file would have it, quoted only if necessary.
 pub fn show(text: &str) -> String {
-    match !text.is_empty() && text.chars().all(is_word_char) {
-        true => text.to_string(),
-        false => print::quote(text),
+    if !text.is_empty() && text.chars().all(is_word_char) {
+        text.to_string()
+    } else {
+        print::quote(text)
     }
 }
 

@@ -74,7 +74,8 @@ struct HookProcess {
 /// Receives the hook from the parent, becomes its user, and serves raftd.
 pub fn main() -> ! {
     let has_flag = |flag| std::env::args_os().any(|arg| arg == flag);
-    let (debug, verbose) = (has_flag("-d"), has_flag("-v"));
+    let debug = has_flag("-d");
+    let verbose = has_flag("-v");
     let channel = proc::child_init("dfsd", debug, verbose);
     // Caught rather than ignored, because a command would inherit that.
     let signals = Signals::new(&[SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM]);
@@ -188,7 +189,8 @@ impl HookProcess {
             match receive(&mut self.raftd) {
                 Ok(None) => return,
                 Ok(Some(RaftdToHook::Run(vars))) => {
-                    (self.requested, self.is_cancelled) = (Some(vars), false);
+                    self.requested = Some(vars);
+                    self.is_cancelled = false;
                 }
                 Ok(Some(RaftdToHook::Cancel)) => self.is_cancelled = true,
                 Ok(Some(RaftdToHook::Deadline {
@@ -246,7 +248,8 @@ impl HookProcess {
         timeout: Duration,
         has_lock: bool,
     ) -> io::Result<HookResult> {
-        let (mut deadline, mut result) = (Instant::now() + timeout, HookResult::TimedOut);
+        let mut deadline = Instant::now() + timeout;
+        let mut result = HookResult::TimedOut;
         let is_last_run = self.end.is_some();
         while !self.is_cancelled && Instant::now() < deadline {
             self.wait_for(&mut job, deadline, self.lock_left().0);

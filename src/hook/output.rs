@@ -88,7 +88,8 @@ impl Output {
         self.read();
         self.log_line();
         if self.dropped > 0 {
-            let (name, bytes) = (&self.name, self.dropped);
+            let name = &self.name;
+            let bytes = self.dropped;
             log_warnx!("hook {name}: too much output: {bytes} bytes not logged");
         }
     }

@@ -86,7 +86,8 @@ pub fn serve(point: &Path, mut fused: UnixStream) {
         }
         let own = shared.clone();
         let work = move || {
-            let ((point, fused), path) = (&*own, request.strip_prefix(&[UNANSWERED]));
+            let (point, fused) = &*own;
+            let path = request.strip_prefix(&[UNANSWERED]);
             let result = stat_beneath(point, path.unwrap_or(&request));
             if is_answered {
                 answer(fused, result);
@@ -109,7 +110,8 @@ fn answer(mut fused: &UnixStream, result: Result<(), Error>) {
 }
 
 fn read_path(requests: impl BufRead) -> Option<Vec<u8>> {
-    let (mut limited, mut path) = (Read::take(requests, PATH_LEN_MAX as u64 + 1), Vec::new());
+    let mut limited = Read::take(requests, PATH_LEN_MAX as u64 + 1);
+    let mut path = Vec::new();
     limited.read_until(0, &mut path).ok()?;
     (path.pop()? == 0).then_some(path)
 }

@@ -45,7 +45,8 @@ pub fn serve(point: &Path, mut socket: UnixStream) {
     let (closer, closes) = mpsc::channel::<Dir>();
     thread::spawn(move || closes.into_iter().for_each(drop));
 
-    let (mut open, mut bytes) = (HashMap::new(), [0; REQUEST_LEN]);
+    let mut open = HashMap::new();
+    let mut bytes = [0; REQUEST_LEN];
     while socket.read_exact(&mut bytes).is_ok() {
         let unused = match Request::decode(bytes) {
             Request::Close(dir) => open.remove(&dir),
@@ -54,7 +55,8 @@ pub fn serve(point: &Path, mut socket: UnixStream) {
                 let _ = socket.write_all(&[BEGUN]);
                 let opened = match dir {
                     InodeNo::ROOT => open_dir(point).map(Dir).ok(),
-                    _ => (open.get(&parent))
+                    _ => open
+                        .get(&parent)
                         .and_then(|parent: &Dir| parent.open_dir(name_of(dir).as_bytes()).ok()),
                 };
                 let _ = socket.write_all(&[opened.is_some().into()]);

@@ -135,7 +135,8 @@ impl Parent {
         mut session: Session,
         is_successor: bool,
     ) -> Result<Running, String> {
-        let (device, saved_state) = (session.copy_device()?, dup(&session.saved_state)?);
+        let device = session.copy_device()?;
+        let saved_state = dup(&session.saved_state)?;
         let channels = connect(&mut fused, session.key)?;
         if blocks_lookups() {
             let (watched, socket) = WatchedDevice::new(dup(&device)?, &m.point)?;
@@ -285,7 +286,8 @@ impl Parent {
         if !run.serving && slot.failure.is_none() {
             slot.failure = Some(format!("fused {how}"));
         }
-        let (point, mounted) = (slot.point.display(), slot.is_in_table());
+        let point = slot.point.display();
+        let mounted = slot.is_in_table();
         if !mounted && matches!(exit, None | Some(Exit::Exited(0))) {
             log_info!("mount {point}: detached");
         } else {
@@ -294,9 +296,11 @@ impl Parent {
         if !mounted {
             return self.answer_waiting(id, CtlResult::MountFailed);
         }
-        let (is_successor, is_handing_over) = (run.is_successor, run.hand_over.is_some());
+        let is_successor = run.is_successor;
+        let is_handing_over = run.hand_over.is_some();
         if let Some(session) = run.into_session(exit) {
-            (slot.state, slot.failure) = (State::Paused(session), None);
+            slot.state = State::Paused(session);
+            slot.failure = None;
             if !is_handing_over || self.exec == Exec::Done || self.restart.is_none() {
                 self.start_successor(id);
             }

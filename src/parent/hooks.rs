@@ -78,7 +78,8 @@ impl HookSlot {
         let pid = process
             .as_ref()
             .map_or(0, |p| p.pid.as_raw().unsigned_abs());
-        let (rule, timeout) = (self.hook.rule.clone(), self.hook.command.timeout);
+        let rule = self.hook.rule.clone();
+        let timeout = self.hook.command.timeout;
         let startup = ParentToHook::Startup {
             name: rule.name.clone(),
             event: rule.event,

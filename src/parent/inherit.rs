@@ -105,7 +105,8 @@ pub struct Passed {
 
 impl Passed {
     pub fn of(session: &Session, device: OwnedFd) -> Result<Passed, String> {
-        let (key, saved_state) = (session.key, dup(&session.saved_state)?);
+        let key = session.key;
+        let saved_state = dup(&session.saved_state)?;
         Ok(Passed {
             key,
             device,
@@ -118,7 +119,8 @@ impl Passed {
     }
 
     fn encode(&self) -> String {
-        let (device, mirror) = (self.device.as_raw_fd(), self.saved_state.as_raw_fd());
+        let device = self.device.as_raw_fd();
+        let mirror = self.saved_state.as_raw_fd();
         format!("key={} device={device} mirror={mirror}", self.key.0)
     }
 
@@ -183,9 +185,12 @@ impl MountOptions {
 }
 
 fn escape(value: impl AsRef<OsStr>) -> String {
-    let escape_byte = |byte: &u8| match byte.is_ascii_graphic() && *byte != b'%' {
-        true => char::from(*byte).to_string(),
-        false => format!("%{byte:02x}"),
+    let escape_byte = |byte: &u8| {
+        if byte.is_ascii_graphic() && *byte != b'%' {
+            char::from(*byte).to_string()
+        } else {
+            format!("%{byte:02x}")
+        }
     };
     value.as_ref().as_bytes().iter().map(escape_byte).collect()
 }
@@ -254,7 +259,8 @@ impl Fields {
 impl InUse {
     /// Returns the name and the value of the variable.
     pub fn encode(conf: &Conf) -> (&'static str, String) {
-        let (listen, socket) = (escape(conf.listen.to_string()), escape(&conf.socket));
+        let listen = escape(conf.listen.to_string());
+        let socket = escape(&conf.socket);
         let text = format!("version={VERSION} listen={listen} socket={socket}");
         (CHECK_VARIABLE, text)
     }
@@ -450,8 +456,12 @@ mod tests {
         let first = &inherited.mounts[0];
         assert_eq!(first.point.as_os_str().as_bytes(), b"/a b%\xff");
         let mut m = Mount::new(MountId(0), first.point.clone());
-        (m.subtree, m.read_only, m.noexec) = ("/x=y".into(), true, true);
-        (m.nosuid, m.nodev, m.noatime) = (false, false, false);
+        m.subtree = "/x=y".into();
+        m.read_only = true;
+        m.noexec = true;
+        m.nosuid = false;
+        m.nodev = false;
+        m.noatime = false;
         assert_eq!(first.options, MountOptions::of(&m));
 
         let (variables, fds) = inherited.encode();

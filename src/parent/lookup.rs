@@ -49,10 +49,11 @@ pub struct Lookup {
 
 /// Executes a lookup process for the mount at `point`, and returns it with its socket.
 fn spawn(point: &Path, debug: bool) -> Result<(Starting, OwnedFd), String> {
-    let program = match LOSES_PARENTS {
-        true => crate::libexec::dfsd().ok_or("dfsd not found: start it by its full path")?,
+    let program = if LOSES_PARENTS {
+        crate::libexec::dfsd().ok_or("dfsd not found: start it by its full path")?
+    } else {
         // The installed dfsd may be of another release than the running fused.
-        false => Path::new("/proc/self/exe"),
+        Path::new("/proc/self/exe")
     };
     let pair = channel_pair(SOCKET_BUF);
     let (ours, theirs) = pair.map_err(|e| format!("socketpair: {}", reason(&e)))?;
@@ -64,7 +65,8 @@ fn spawn(point: &Path, debug: bool) -> Result<(Starting, OwnedFd), String> {
 
 /// Waits until the process has started, and connects `fused` to it.
 fn connect((starting, socket): (Starting, OwnedFd), fused: &mut Fused) -> Result<Pid, String> {
-    let (pid, mut socket) = (starting.pid(), File::from(socket));
+    let pid = starting.pid();
+    let mut socket = File::from(socket);
     starting.wait()?;
     if LOSES_PARENTS && !(is_confined(socket.as_fd()) && socket.read_exact(&mut [0]).is_ok()) {
         return Err("the lookup process did not start".into());
@@ -103,9 +105,10 @@ impl Lookup {
         if self.pid.is_some() || age < self.backoff || LOSES_PARENTS {
             return;
         }
-        self.backoff = match age > 2 * BACKOFF_MAX {
-            true => BACKOFF_MIN,
-            false => BACKOFF_MAX.min(2 * self.backoff),
+        self.backoff = if age > 2 * BACKOFF_MAX {
+            BACKOFF_MIN
+        } else {
+            BACKOFF_MAX.min(2 * self.backoff)
         };
         self.started_at = Instant::now();
         match spawn(point, debug).and_then(|it| connect(it, fused)) {

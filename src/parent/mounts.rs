@@ -61,9 +61,10 @@ impl Parent {
         self.mounts.values_mut().for_each(Slot::reserve_device);
         let device = self.mounts.get_mut(&id).and_then(Slot::take_device);
         let resolved = mount::resolve_parent(&m.point).unwrap_or_else(|_| m.point.clone());
-        let dead_below = match mount::detaches_dead() {
-            true => 0,
-            false => mount::stacked(&resolved).unwrap_or(0),
+        let dead_below = if mount::detaches_dead() {
+            0
+        } else {
+            mount::stacked(&resolved).unwrap_or(0)
         };
         let started = self.attach(&m, device);
         let slot = self.mounts.entry(id).or_insert_with(|| Slot::new(&m.point));
@@ -71,7 +72,8 @@ impl Parent {
             Ok((run, covered)) => {
                 slot.failure = None;
                 slot.covered = covered;
-                (slot.point, slot.resolved) = (m.point, resolved);
+                slot.point = m.point;
+                slot.resolved = resolved;
                 slot.dead_below = dead_below;
                 slot.attached_at = run.since;
                 slot.state = State::Running(run);
@@ -148,7 +150,8 @@ impl Parent {
         }
         // Also if it is detached already, so that reloads stop trying a mount that fails.
         if let Some(slot) = self.mounts.get_mut(&id) {
-            (slot.is_dismissed, slot.failure) = (true, None);
+            slot.is_dismissed = true;
+            slot.failure = None;
         }
         if self.mounts.get(&id).is_none_or(Slot::is_detached) {
             return self.answer(client, CtlResult::NotMounted);
@@ -177,9 +180,10 @@ impl Parent {
             State::Running(run) => {
                 drop(run.session);
                 let stays = slot.stays_attached(&self.stop);
-                let (unmount, limit) = match stays {
-                    true => (None, LINGER),
-                    false => (slot.begin_detach(), UNMOUNT_LIMIT),
+                let (unmount, limit) = if stays {
+                    (None, LINGER)
+                } else {
+                    (slot.begin_detach(), UNMOUNT_LIMIT)
                 };
                 slot.state = State::Stopping(Stopping {
                     key: run.key,
@@ -302,7 +306,8 @@ impl Parent {
                 State::Detached | State::Paused(_) => (),
                 State::Running(_) => self.check_fused(id, now),
                 State::Stopping(stop) if stop.abort_first => {
-                    (stop.abort_first, stop.kill_at) = (false, now + LINGER);
+                    stop.abort_first = false;
+                    stop.kill_at = now + LINGER;
                     slot.abort();
                 }
                 State::Stopping(stop) if stop.fused.is_some() => {

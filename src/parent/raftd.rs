@@ -28,7 +28,8 @@ use std::time::Instant;
 /// Splits the configuration into several messages.  raftd adopts it at ReconfEnd.
 pub fn config_messages(conf: &Conf) -> impl Iterator<Item = ParentToRaftd> {
     let mut conf = conf.clone();
-    let (peers, mounts) = (take(&mut conf.peers), take(&mut conf.mounts));
+    let peers = take(&mut conf.peers);
+    let mounts = take(&mut conf.mounts);
     let no_flush = conf
         .skips_drive_flush
         .then_some(ParentToRaftd::ReconfNoDriveFlush);
@@ -78,13 +79,15 @@ impl Parent {
 
     /// Handles the messages from raftd, including the control requests (`Ctl*`) that it forwards.
     pub fn dispatch_raftd(&mut self) {
-        let (now, received) = (Instant::now(), self.raftd.receive());
+        let now = Instant::now();
+        let received = self.raftd.receive();
         let received = received.into_iter().map(|msg| (now + DEFER_LIMIT, msg));
         for (until, msg) in take(&mut self.deferred).into_iter().chain(received) {
             let stopping = self.stop != Stop::No;
             match msg {
                 RaftdToParent::Ready if !self.ready => {
-                    (self.ready, self.was_ready) = (true, true);
+                    self.ready = true;
+                    self.was_ready = true;
                     log_info!("ready");
                 }
                 RaftdToParent::Ready => fatalx!("dispatch_raftd: unexpected {}", msg.name()),

@@ -76,7 +76,8 @@ impl Parent {
 
     /// Rereads dfsd.conf, keeping the IDs of existing mounts.  Fails if a change needs a restart.
     fn new_config(&mut self) -> Result<Conf, String> {
-        let (file, macros) = (&self.options.file, &self.options.macros);
+        let file = &self.options.file;
+        let macros = &self.options.macros;
         let mut conf = config::with_default_name(config::load(file, macros)?);
         self.prepare_change(&conf)
             .inspect_err(|e| log_warnx!("reload: {e}"))?;

@@ -57,7 +57,8 @@ impl Parent {
             // Without it, the TTLs of directories end with the read lease.
             let device = self.mounts.get(&mount).and_then(Slot::device);
             if let Some(Ok(notifier)) = device.map(Notifier::open) {
-                (self.raftd).send(ParentToRaftd::NotifierFd(mount), Some(notifier));
+                self.raftd
+                    .send(ParentToRaftd::NotifierFd(mount), Some(notifier));
             }
             for (channel, socket) in pending.sockets {
                 let msg = ParentToRaftd::SocketIpc {

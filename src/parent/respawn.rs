@@ -175,7 +175,8 @@ impl Parent {
         log_info!("raftd: restarting");
         self.raftd = self.next_raftd()?;
         let since = Instant::now();
-        (self.ready, self.raftd_state) = (false, RaftdState::Running { since });
+        self.ready = false;
+        self.raftd_state = RaftdState::Running { since };
         // These clients were connected to the old raftd, and the new one reuses their numbers.
         self.reloads.clear();
         for slot in self.mounts.values_mut() {

@@ -132,7 +132,8 @@ impl Parent {
 
     pub fn settle(&mut self, exec: Exec) {
         let until = Instant::now() + SETTLE_LIMIT;
-        (self.restart, self.exec) = (Some(Restart::Settle { until }), exec);
+        self.restart = Some(Restart::Settle { until });
+        self.exec = exec;
     }
 
     /// Tells `client` how the last restart has ended, once every mount serves or has failed.
@@ -176,7 +177,8 @@ impl Parent {
             ready
                 .filter_map(Slot::fused_mut)
                 .for_each(Fused::send_hand_over);
-            let (until, then_stop) = (Instant::now() + HAND_OVER_LIMIT, false);
+            let until = Instant::now() + HAND_OVER_LIMIT;
+            let then_stop = false;
             self.restart = Some(Restart::HandOver { until, then_stop });
         }
         if self.exec == Exec::Done {
@@ -198,9 +200,10 @@ impl Parent {
                 return self.stop();
             }
             // After a crash of the inherited raftd, its successor runs already.
-            match self.exec == Exec::Done && !self.raftd.is_inherited() {
-                true => self.restart = None,
-                false => self.close_raftd(now + STOP_LIMIT),
+            if self.exec == Exec::Done && !self.raftd.is_inherited() {
+                self.restart = None;
+            } else {
+                self.close_raftd(now + STOP_LIMIT);
             }
         }
         match self.exec {
@@ -218,7 +221,8 @@ impl Parent {
     fn try_exec(&mut self) {
         let Err(e) = self.exec();
         log_warnx!("restart: {e}: continuing with the running dfsd");
-        (self.restart, self.exec_failure) = (None, Some(e));
+        self.restart = None;
+        self.exec_failure = Some(e);
         self.resume_mounts();
         // dfsctl asks the next raftd for the result.
         self.close_raftd(Instant::now() + STOP_LIMIT);
@@ -300,7 +304,8 @@ impl Parent {
     pub fn adopt(&mut self, inherited: Inherited) -> Vec<MountId> {
         let has_same_store = inherited.has_same_store(&self.conf);
         if inherited.data != self.conf.data {
-            let (old, new) = (inherited.data.display(), self.conf.data.display());
+            let old = inherited.data.display();
+            let new = self.conf.data.display();
             log_warnx!("data directory changed from {old} to {new}");
         }
         let mut replaced = Vec::new();
@@ -322,7 +327,8 @@ impl Parent {
                 .mounts
                 .entry(id)
                 .or_insert_with(|| Slot::new(&old.point));
-            (slot.covered, slot.dead_below) = (old.covered, old.dead_below);
+            slot.covered = old.covered;
+            slot.dead_below = old.dead_below;
             match old.status {
                 Status::Paused(passed) if is_same && slot.is_in_table() => {
                     slot.state = State::Paused(passed.into_session(Device::Open));

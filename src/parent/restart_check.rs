@@ -67,10 +67,14 @@ impl RestartCheck {
         }
         let mut lines = lines(self.stdout);
         match lines.next() {
-            Some(line) if line == PASSED => match lines.any(|line| line == INHERITS_CHILDREN) {
-                true if blocks_lookups() => Ok(Exec::First),
-                _ => Ok(Exec::Last),
-            },
+            Some(line) if line == PASSED => {
+                let inherits_children = lines.any(|line| line == INHERITS_CHILDREN);
+                if inherits_children && blocks_lookups() {
+                    Ok(Exec::First)
+                } else {
+                    Ok(Exec::Last)
+                }
+            }
             Some(obstacle) => Err(obstacle),
             // An older release would keep the FUSE devices open without serving them.
             None => Err(format!(
@@ -98,7 +102,8 @@ impl Parent {
             command.arg("-D").arg(format!("{name}={value}"));
         }
         let pair = || channel_pair(OUTPUT_MAX).map_err(|e| format!("socketpair: {}", reason(&e)));
-        let ((stdout, its_stdout), (stderr, its_stderr)) = (pair()?, pair()?);
+        let (stdout, its_stdout) = pair()?;
+        let (stderr, its_stderr) = pair()?;
         command
             .stdin(Stdio::null())
             .stdout(its_stdout)
@@ -128,7 +133,8 @@ impl Parent {
 
     pub fn restart_check_timer(&mut self, now: Instant) {
         if let Some(check) = self.restart_check.as_ref().filter(|c| c.until <= now) {
-            let (program, seconds) = (check.program.display(), CHECK_LIMIT.as_secs());
+            let program = check.program.display();
+            let seconds = CHECK_LIMIT.as_secs();
             self.cancel_restart_check(&format!("{program} -n: no result in {seconds} s"));
         }
     }

@@ -81,14 +81,18 @@ mod tests {
     #[test]
     fn encoding_never_changes() {
         assert_eq!((CtlReq::CHANNEL, CtlRep::CHANNEL), (7, 8));
-        let (ino, path, pid, wait) = (InodeNo(3), "/a".into(), 4, true);
+        let ino = InodeNo(3);
+        let path = "/a".into();
+        let pid = 4;
+        let wait = true;
         let request = |action| postcard::to_stdvec(&CtlReq::Lock(LockReq { key: 9, action }));
         let acquire = request(LockAction::Acquire { path, pid, wait });
         assert_eq!(acquire.unwrap(), [13, 9, 0, 2, b'/', b'a', 4, 1]);
         assert_eq!(request(LockAction::Renew { ino }).unwrap(), [13, 9, 1, 3]);
         assert_eq!(request(LockAction::Release).unwrap(), [13, 9, 2]);
 
-        let (left, grace) = (Duration::new(8, 1), Duration::new(2, 0));
+        let left = Duration::new(8, 1);
+        let grace = Duration::new(2, 0);
         let refusal = |e| CtlRep::Result(CtlResult::Lock(e));
         let replies: [(CtlRep, &[u8]); 6] = [
             (

@@ -69,16 +69,21 @@ impl Utc {
 
 impl fmt::Display for Utc {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (days, time) = (self.0.div_euclid(86400), self.0.rem_euclid(86400));
+        let days = self.0.div_euclid(86400);
+        let time = self.0.rem_euclid(86400);
         // Count from 0000-03-01 in cycles of 400 years, so that a leap day ends its year.
         let days = days + 719_468;
-        let (cycle, day) = (days.div_euclid(146_097), days.rem_euclid(146_097));
+        let cycle = days.div_euclid(146_097);
+        let day = days.rem_euclid(146_097);
         let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
         let day = day - (365 * year + year / 4 - year / 100);
         let month = (5 * day + 2) / 153;
         let day = day - (153 * month + 2) / 5 + 1;
-        let (year, month) = (400 * cycle + year + month / 10, (month + 2) % 12 + 1);
-        let (hour, min, sec) = (time / 3600, time / 60 % 60, time % 60);
+        let year = 400 * cycle + year + month / 10;
+        let month = (month + 2) % 12 + 1;
+        let hour = time / 3600;
+        let min = time / 60 % 60;
+        let sec = time % 60;
         write!(f, "{year:04}-{month:02}-{day:02}T")?;
         write!(f, "{hour:02}:{min:02}:{sec:02}Z")
     }

@@ -113,11 +113,13 @@ impl Decoder {
         };
         self.head.clear();
         let header = Header::decode(&head);
-        let own = match begins_here {
-            true if header.fd_mark => fd.take(),
-            true => None,
+        let own = if !begins_here {
             // The descriptor is closed if this frame does not claim it.
-            false => self.head_fd.take().filter(|_| header.fd_mark),
+            self.head_fd.take().filter(|_| header.fd_mark)
+        } else if header.fd_mark {
+            fd.take()
+        } else {
+            None
         };
         self.begin(header, head, own);
         later
@@ -125,7 +127,8 @@ impl Decoder {
 
     /// Allocates the frame, or marks the stream as broken if the header is not acceptable.
     fn begin(&mut self, header: Header, head: [u8; IMSG_HEADER_SIZE], fd: Option<OwnedFd>) {
-        let (len, max) = (header.len, self.max_frame);
+        let len = header.len;
+        let max = self.max_frame;
         if len < IMSG_HEADER_SIZE || len > max {
             self.broken = Some(ImsgError::Length { len, max });
             return;
@@ -175,7 +178,8 @@ fn check_version(frame: &Frame, ours: u32) -> Result<(), ImsgError> {
 /// Decodes a frame into a message, and checks its type, bulk bytes and descriptor.
 fn decode<M: Message>(frame: Frame) -> Result<Imsg<M>, ImsgError> {
     let header = frame.header;
-    let (got, want) = (header.typ, M::CHANNEL);
+    let got = header.typ;
+    let want = M::CHANNEL;
     if got != want {
         return Err(ImsgError::Type { got, want });
     }

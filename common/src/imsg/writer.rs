@@ -128,7 +128,8 @@ impl<Tx: Message> ImsgWriter<Tx> {
         let mut head = Vec::with_capacity(IMSG_HEADER_SIZE + 112 + spare);
         head.extend_from_slice(&[0; IMSG_HEADER_SIZE]);
         let mut head = postcard::to_extend(msg, head).map_err(ImsgError::Payload)?;
-        let (len, max) = (head.len().saturating_add(bulk_len), self.max_frame);
+        let len = head.len().saturating_add(bulk_len);
+        let max = self.max_frame;
         if len > max {
             return Err(ImsgError::Length { len, max });
         }

@@ -88,7 +88,8 @@ impl Limiter {
             .values_mut()
             .filter(|group| group.expires <= now)
         {
-            (group.passed, group.expires) = (0, now + WINDOW);
+            group.passed = 0;
+            group.expires = now + WINDOW;
         }
         let words = line.replace(|c: char| c.is_ascii_digit(), "");
         let same = Some(Key::Same(site, hash(line)));
@@ -145,7 +146,8 @@ impl Limiter {
     /// Returns the lines that report the counts, each with the number of messages that it stands
     /// for.  They are in the order of the last occurrences, so that the last state comes last.
     pub fn take_counts(&mut self, now: Instant) -> Vec<(Priority, String, u64)> {
-        (self.due, self.reported) = (None, Some(now));
+        self.due = None;
+        self.reported = Some(now);
         let take = |group: &mut Group| {
             let last = group.last.take()?;
             Some((last, std::mem::take(&mut group.suppressed)))
@@ -182,7 +184,8 @@ mod tests {
 
     #[test]
     fn a_flood_hides_no_other_message() {
-        let (l, now) = (&mut Limiter::new(), Instant::now());
+        let l = &mut Limiter::new();
+        let now = Instant::now();
         assert_eq!(passed(l, now, 20, |_| "peer 1: down".into()), 20);
         assert_eq!(l.due(), None);
         assert_eq!(passed(l, now, 500, |_| "peer 1: down".into()), 0);
@@ -201,8 +204,10 @@ mod tests {
 
     #[test]
     fn counts_become_rarer_and_a_pause_ends_the_suppression() {
-        let (l, start) = (&mut Limiter::new(), Instant::now());
-        let (mut logged, mut reports) = (0, Vec::new());
+        let l = &mut Limiter::new();
+        let start = Instant::now();
+        let mut logged = 0;
+        let mut reports = Vec::new();
         for second in 0..240 {
             let now = start + second * SECOND;
             if l.due().is_some_and(|due| due <= now) {
@@ -220,7 +225,8 @@ mod tests {
 
     #[test]
     fn similar_messages_pass_again_each_minute() {
-        let (l, now) = (&mut Limiter::new(), Instant::now());
+        let l = &mut Limiter::new();
+        let now = Instant::now();
         let line = |i| format!("inode {i}: bad");
         assert_eq!(passed(l, now, 101, line), 100);
         assert_eq!(passed(l, now + WINDOW - SECOND, 1, line), 0);
@@ -231,7 +237,8 @@ mod tests {
 
     #[test]
     fn ever_new_words_use_bounded_memory() {
-        let (l, now) = (&mut Limiter::new(), Instant::now());
+        let l = &mut Limiter::new();
+        let now = Instant::now();
         let logged = passed(l, now, 2000, |i| "x".repeat(i));
         assert_eq!(logged, GROUPS_MAX / 2 + 100);
         assert_eq!(l.groups.len(), GROUPS_MAX + 1);

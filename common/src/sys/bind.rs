@@ -95,7 +95,8 @@ fn interface(own: IpAddr) -> io::Result<libc::c_uint> {
 
 /// Sets the outgoing multicast interface.  `T` must be the type that `option` takes.
 fn send_from<T>(socket: &UdpSocket, level: c_int, option: c_int, interface: T) -> io::Result<()> {
-    let (value, len) = (&raw const interface, size_of::<T>() as libc::socklen_t);
+    let value = &raw const interface;
+    let len = size_of::<T>() as libc::socklen_t;
     // SAFETY: the kernel reads `interface`, which outlives the call, and checks its length.
     let set = unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, value.cast(), len) };
     Errno::result(set)?;

@@ -194,7 +194,8 @@ impl Inode<'_> {
     }
 
     pub fn chown(self, uid: u32, gid: u32) -> io::Result<()> {
-        let (uid, gid) = (Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)));
+        let uid = Some(Uid::from_raw(uid));
+        let gid = Some(Gid::from_raw(gid));
         Ok(match self {
             Inode::Open(file) => unistd::fchown(file, uid, gid),
             Inode::Named(name) => {
@@ -205,10 +206,8 @@ impl Inode<'_> {
 
     /// Follows a symbolic link: Linux cannot avoid that without /proc.
     pub fn chmod(self, mode: u32) -> io::Result<()> {
-        let (mode, follow) = (
-            Mode::from_bits_truncate(mode as _),
-            stat::FchmodatFlags::FollowSymlink,
-        );
+        let mode = Mode::from_bits_truncate(mode as _);
+        let follow = stat::FchmodatFlags::FollowSymlink;
         Ok(match self {
             Inode::Open(file) => stat::fchmod(file, mode),
             Inode::Named(name) => stat::fchmodat(AT_FDCWD, name, mode, follow),
@@ -259,7 +258,8 @@ impl Inode<'_> {
     /// not support the attribute.
     pub fn set_xattr(self, name: &[u8], value: Option<&[u8]>) -> io::Result<()> {
         let name = std::ffi::CString::new(name)?;
-        let (key, value) = (name.as_ptr(), value.map(|v| (v.as_ptr().cast(), v.len())));
+        let key = name.as_ptr();
+        let value = value.map(|v| (v.as_ptr().cast(), v.len()));
         // SAFETY: the strings are terminated, and `buf` has `len` bytes.
         let done = unsafe {
             match (self, value) {

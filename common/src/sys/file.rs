@@ -209,9 +209,10 @@ pub fn is_nocow(fd: BorrowedFd<'_>) -> io::Result<bool> {
 fn change_flag(fd: BorrowedFd<'_>, flag: u32, on: bool) -> io::Result<()> {
     let old = get_flags(fd)?;
     let new = if on { old | flag } else { old & !flag };
-    match new == old {
-        true => Ok(()),
-        false => set_flags(fd, new),
+    if new == old {
+        Ok(())
+    } else {
+        set_flags(fd, new)
     }
 }
 

@@ -19,9 +19,10 @@ use crate::fs::Cred;
 use crate::load::Process;
 
 /// The pledge(2) promises that this module needs.
-pub const PROMISES: &[&str] = match cfg!(target_os = "openbsd") {
-    true => &["ps"],
-    false => &[],
+pub const PROMISES: &[&str] = if cfg!(target_os = "openbsd") {
+    &["ps"]
+} else {
+    &[]
 };
 
 /// Returns the supplementary groups of `thread`.  None unless it exists and has the effective IDs
@@ -78,7 +79,9 @@ fn threads_of(uid: u32) -> Option<Vec<libc::kinfo_proc>> {
         SIZE as c_int,
         ENTRIES_MAX as c_int,
     ];
-    let (name, name_len, mut bytes) = (mib.as_ptr(), mib.len() as c_uint, 0);
+    let name = mib.as_ptr();
+    let name_len = mib.len() as c_uint;
+    let mut bytes = 0;
     // SAFETY: `name` has `name_len` elements.  Without a buffer, only `bytes` is written.
     if unsafe { libc::sysctl(name, name_len, null_mut(), &mut bytes, null_mut(), 0) } != 0 {
         return None;
@@ -86,7 +89,8 @@ fn threads_of(uid: u32) -> Option<Vec<libc::kinfo_proc>> {
     let count = (bytes / SIZE).min(ENTRIES_MAX);
     // SAFETY: the structure consists of integers, so zero bytes are a valid value.
     let mut entries = vec![unsafe { std::mem::zeroed::<kinfo_proc>() }; count];
-    let (buffer, mut bytes) = (entries.as_mut_ptr().cast(), count * SIZE);
+    let buffer = entries.as_mut_ptr().cast();
+    let mut bytes = count * SIZE;
     // SAFETY: as above, and `buffer` has room for `bytes` bytes.
     if unsafe { libc::sysctl(name, name_len, buffer, &mut bytes, null_mut(), 0) } != 0 {
         return None;
@@ -104,7 +108,8 @@ mod tests {
     fn finds_only_a_thread_with_these_ids() {
         // SAFETY: this call has no arguments and cannot fail.
         let thread = unsafe { libc::getthrid() } as u32;
-        let (uid, gid) = (geteuid().as_raw(), getegid().as_raw());
+        let uid = geteuid().as_raw();
+        let gid = getegid().as_raw();
         let groups = getgroups().unwrap().iter().map(|g| g.as_raw()).collect();
         assert_eq!(of_thread(thread, Cred { uid, gid }), Some(groups));
         assert_eq!(of_thread(thread, Cred { uid, gid: gid + 1 }), None);

@@ -42,8 +42,10 @@ fn device_of(file: &impl std::os::fd::AsRawFd) -> io::Result<u64> {
     // libc declares neither the flag nor struct statx for musl.
     const AT_STATX_DONT_SYNC: libc::c_int = 0x4000;
     const STX_DEV: usize = 17;
-    let (flags, mut stat) = (libc::AT_EMPTY_PATH | AT_STATX_DONT_SYNC, [0u64; 32]);
-    let (fd, path) = (file.as_raw_fd(), c"".as_ptr());
+    let flags = libc::AT_EMPTY_PATH | AT_STATX_DONT_SYNC;
+    let mut stat = [0u64; 32];
+    let fd = file.as_raw_fd();
+    let path = c"".as_ptr();
     // SAFETY: statx(2) writes 256 bytes, the size of `stat`.
     let done = unsafe { libc::syscall(libc::SYS_statx, fd, path, flags, 0, stat.as_mut_ptr()) };
     nix::Error::result(done)?;

@@ -29,7 +29,8 @@ unsafe impl Send for Mapping {}
 impl Mapping {
     /// Maps the first `len` bytes.  A store beyond the end of the file raises SIGBUS.
     pub fn new(file: impl AsFd, len: usize) -> io::Result<Mapping> {
-        let (access, fd) = (libc::PROT_READ | libc::PROT_WRITE, file.as_fd().as_raw_fd());
+        let access = libc::PROT_READ | libc::PROT_WRITE;
+        let fd = file.as_fd().as_raw_fd();
         // SAFETY: the kernel chooses the address, so no existing mapping is replaced.
         let start =
             unsafe { libc::mmap(std::ptr::null_mut(), len, access, libc::MAP_SHARED, fd, 0) };

@@ -63,8 +63,11 @@ impl Processes {
         let fd = unsafe { OwnedFd::from_raw_fd(fd) };
         // struct mount_attr: set, clear, propagation, user namespace.
         let attributes = [ATTRIBUTES, 0, 0, 0_u64];
-        let (attr, size) = (attributes.as_ptr(), size_of_val(&attributes));
-        let (tree, path, flags) = (fd.as_raw_fd(), c"".as_ptr(), libc::AT_EMPTY_PATH);
+        let attr = attributes.as_ptr();
+        let size = size_of_val(&attributes);
+        let tree = fd.as_raw_fd();
+        let path = c"".as_ptr();
+        let flags = libc::AT_EMPTY_PATH;
         // SAFETY: the path is an empty C string, and the size passed is that of the structure.
         let done = unsafe { libc::syscall(libc::SYS_mount_setattr, tree, path, flags, attr, size) };
         (done == 0).then_some(Processes(fd))
@@ -183,7 +186,8 @@ fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
 #[cfg(not(target_os = "openbsd"))]
 fn cred(status: &str) -> Option<Cred> {
     let id = |name| field(status, name)?.split_whitespace().nth(3)?.parse().ok();
-    let (uid, gid) = (id("Uid")?, id("Gid")?);
+    let uid = id("Uid")?;
+    let gid = id("Gid")?;
     (field(status, "Kthread") != Some("1")).then_some(Cred { uid, gid })
 }
 

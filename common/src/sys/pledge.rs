@@ -36,9 +36,10 @@ pub fn pledge(promises: &str) -> io::Result<()> {
 
 /// Reduces only this thread to `promises`, where the system can do that.
 pub fn pledge_thread(promises: &str) -> io::Result<()> {
-    match cfg!(target_os = "linux") {
-        true => pledge(promises),
-        false => Ok(()),
+    if cfg!(target_os = "linux") {
+        pledge(promises)
+    } else {
+        Ok(())
     }
 }
 

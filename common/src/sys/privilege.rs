@@ -60,7 +60,8 @@ pub fn chroot(dir: &Path) -> io::Result<()> {
 
 /// Permanently switches to `user`.  The groups come first, because changing them needs root.
 pub fn become_user(user: User) -> io::Result<()> {
-    let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
+    let uid = Uid::from_raw(user.uid);
+    let gid = Gid::from_raw(user.gid);
     nix::unistd::setgroups(&[gid])?;
     nix::unistd::setresgid(gid, gid, gid)?;
     nix::unistd::setresuid(uid, uid, uid)?;
@@ -95,7 +96,8 @@ pub fn become_user_with(user: User, keep: Capability) -> io::Result<bool> {
 fn capset(set: u32) -> nix::Result<libc::c_long> {
     const VERSION_3: u32 = 0x2008_0522;
     // The version and the thread; the effective, permitted and inheritable sets, in two halves.
-    let (mut header, sets) = ([VERSION_3, 0], [set, set, 0, 0, 0, 0]);
+    let mut header = [VERSION_3, 0];
+    let sets = [set, set, 0, 0, 0, 0];
     // SAFETY: both arrays have the layout that capset(2) expects for this version.
     let done = unsafe { libc::syscall(libc::SYS_capset, header.as_mut_ptr(), sets.as_ptr()) };
     nix::Error::result(done)

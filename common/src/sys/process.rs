@@ -68,7 +68,8 @@ pub fn begin_spawn(
     ptrs.push(std::ptr::null());
     let (report, error) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
     // Move them above the descriptor numbers that the child assigns.
-    let (chan, error) = (move_up(chan)?, move_up(error)?);
+    let chan = move_up(chan)?;
+    let error = move_up(error)?;
     let (new_child, log) = NewChild::new(false)?;
     let log = log.map(move_up).transpose()?;
     let fds = ChildFds {

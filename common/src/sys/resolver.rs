@@ -30,7 +30,8 @@ extern "C" {
 pub fn query(name: &str, kind: u16) -> io::Result<Vec<u8>> {
     let name = CString::new(name)?;
     let mut answer = vec![0; ANSWER_MAX];
-    let (buf, size) = (answer.as_mut_ptr(), ANSWER_MAX as c_int);
+    let buf = answer.as_mut_ptr();
+    let size = ANSWER_MAX as c_int;
     // SAFETY: the name ends in a NUL, the buffer has the length passed, and both outlive the call.
     let len = unsafe { res_query(name.as_ptr(), CLASS_IN, kind.into(), buf, size) };
     // The length may exceed the buffer; truncate() then does nothing.

@@ -24,7 +24,8 @@ fn ceiling() -> io::Result<u64> {
     let name = [libc::CTL_KERN, libc::KERN_MAXFILES];
     let mut max: libc::c_int = 0;
     let mut len = size_of_val(&max);
-    let (old, new) = ((&raw mut max).cast(), std::ptr::null_mut());
+    let old = (&raw mut max).cast();
+    let new = std::ptr::null_mut();
     // SAFETY: `name` has two numbers, and `max` has room for `len` bytes; nothing is set.
     nix::Error::result(unsafe { libc::sysctl(name.as_ptr(), 2, old, &mut len, new, 0) })?;
     Ok(u64::try_from(max).unwrap_or(0) / 8)

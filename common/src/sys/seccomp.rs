@@ -448,9 +448,10 @@ mod tests {
             assert_eq!(end(&filters, libc::SYS_openat2), Ok(libc::ENOSYS));
             assert_eq!(end(&filters, libc::SYS_execve), Err(Signal::SIGSYS));
             for flags in all {
-                let want = match allowed.contains(&flags) {
-                    true => libc::EFAULT,
-                    false => libc::ENOSYS,
+                let want = if allowed.contains(&flags) {
+                    libc::EFAULT
+                } else {
+                    libc::ENOSYS
                 };
                 assert_eq!(end_with(&filters, libc::SYS_openat, flags), Ok(want));
             }

@@ -43,11 +43,13 @@ pub fn create(scratch: &Path) -> io::Result<OwnedFd> {
 /// Maps the first `words` of a memory object until the process exits.  A smaller object is
 /// extended with zeros.
 pub fn map(object: OwnedFd, words: usize) -> io::Result<&'static [AtomicU64]> {
-    let (file, bytes) = (File::from(object), words * size_of::<AtomicU64>());
+    let file = File::from(object);
+    let bytes = words * size_of::<AtomicU64>();
     if file.metadata()?.len() < bytes as u64 {
         file.set_len(bytes as u64)?;
     }
-    let (access, fd) = (libc::PROT_READ | libc::PROT_WRITE, file.as_raw_fd());
+    let access = libc::PROT_READ | libc::PROT_WRITE;
+    let fd = file.as_raw_fd();
     // SAFETY: the kernel chooses the address, so no existing mapping is replaced.
     let at = unsafe { libc::mmap(std::ptr::null_mut(), bytes, access, libc::MAP_SHARED, fd, 0) };
     if at == libc::MAP_FAILED {

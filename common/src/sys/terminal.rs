@@ -80,7 +80,8 @@ impl Keys {
 
     /// Consumes the waiting input, and tells whether it contains `key`.
     pub fn was_pressed(&self, key: u8) -> bool {
-        let (stdin, mut typed) = (io::stdin(), [0; 256]);
+        let stdin = io::stdin();
+        let mut typed = [0; 256];
         let is_ready = poll::wait(stdin.as_fd(), PollFlags::POLLIN, Some(Duration::ZERO));
         is_ready.is_ok_and(|is_ready| is_ready && is_foreground())
             && nix::unistd::read(stdin, &mut typed).is_ok()

@@ -86,8 +86,10 @@ mod os {
         let rest = std::str::from_utf8(stat.get(name_end + 1..)?).ok()?;
         let mut fields = rest.split_ascii_whitespace().skip(48 - 3);
         let mut field = || fields.next()?.parse::<usize>().ok();
-        let (start, arg_end) = (field()?, field()?);
-        let (env_start, env_end) = (field()?, field()?);
+        let start = field()?;
+        let arg_end = field()?;
+        let env_start = field()?;
+        let env_end = field()?;
         let adjacent = env_start == arg_end;
         let end = if adjacent { env_end } else { arg_end };
         (start != 0 && start < end).then_some((start, end))

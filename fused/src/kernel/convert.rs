@@ -43,12 +43,14 @@ pub(super) const F_UNLCK: i32 = 2;
 
 /// The caller's credentials, unless the session allows idmapped mounts (ops/cred.rs).
 pub(super) fn sent_cred(req: &Request) -> Option<Cred> {
-    let (uid, gid) = (req.uid()?, req.gid()?);
+    let uid = req.uid()?;
+    let gid = req.gid()?;
     Some(Cred { uid, gid })
 }
 
 pub(super) fn call(req: &Request) -> Call {
-    let (id, pid) = (req.request_id().0, req.pid());
+    let id = req.request_id().0;
+    let pid = req.pid();
     Call { id, pid }
 }
 
@@ -61,7 +63,8 @@ pub(super) fn dentry(parent: INodeNo, name: &OsStr) -> Dentry<'_> {
 }
 
 pub(super) fn file_pos(ino: INodeNo, fh: FileHandle, offset: u64) -> FilePos {
-    let (ino, fh) = (inode(ino), Fh(fh.0));
+    let ino = inode(ino);
+    let fh = Fh(fh.0);
     FilePos { ino, fh, offset }
 }
 
@@ -92,9 +95,10 @@ fn system_time(time: Time) -> SystemTime {
     let epoch = SystemTime::UNIX_EPOCH;
     let nsec = Duration::from_nanos(time.nsec.into());
     let seconds = Duration::from_secs(time.sec.unsigned_abs());
-    let whole = match time.sec < 0 {
-        true => epoch.checked_sub(seconds),
-        false => epoch.checked_add(seconds),
+    let whole = if time.sec < 0 {
+        epoch.checked_sub(seconds)
+    } else {
+        epoch.checked_add(seconds)
     };
     whole.and_then(|t| t.checked_add(nsec)).unwrap_or(epoch)
 }
@@ -194,8 +198,10 @@ pub(super) fn statx_reply(tag: Tag, reply: ReplyStatx) -> Reply<(AttrOut, Option
 pub(super) fn create_reply(tag: Tag, reply: ReplyCreate) -> Reply<(EntryOut, OpenOut)> {
     let send = |reply: ReplyCreate, (entry, opened): (EntryOut, OpenOut)| {
         let attr = file_attr(&entry.attr);
-        let (attr_ttl, entry_ttl) = (entry.attr_ttl.left(), entry.entry_ttl.left());
-        let (fh, flags) = (FileHandle(opened.fh.0), open_flags(&opened));
+        let attr_ttl = entry.attr_ttl.left();
+        let entry_ttl = entry.entry_ttl.left();
+        let fh = FileHandle(opened.fh.0);
+        let flags = open_flags(&opened);
         reply.created_with_ttls(
             &attr_ttl,
             &entry_ttl,
@@ -278,7 +284,8 @@ pub(super) fn add_dirents(reply: &mut ReplyDirectoryPlus, entries: &[DirentOut])
     for listed in entries {
         let dirent = &listed.dirent;
         let attr = dirent_attr(dirent);
-        let (attr, generation) = (file_attr(&attr), generation(&attr));
+        let generation = generation(&attr);
+        let attr = file_attr(&attr);
         let ttl = listed.ttl.left();
         let name = OsStr::from_bytes(&dirent.name);
         if reply.add(attr.ino, dirent.next.0, name, &ttl, &attr, generation) {

@@ -78,7 +78,8 @@ pub(super) fn is_resent(req: &Request) -> bool {
 }
 
 pub(super) fn save_init(config: &KernelConfig) {
-    let (Version(major, minor), flags) = (config.kernel_abi(), config.capabilities().bits());
+    let Version(major, minor) = config.kernel_abi();
+    let flags = config.capabilities().bits();
     // fuser hides this flag, without which the upper half is ignored.
     let flags = match flags >> 32 {
         0 => flags,
@@ -106,7 +107,8 @@ pub(super) fn stop_if_asked() {
 
 /// Returns once the readers have stopped for good, and the saved state is final.
 pub fn hand_over(ops: &Ops) {
-    let (began, mut pause) = (Instant::now(), PAUSE_MIN);
+    let began = Instant::now();
+    let mut pause = PAUSE_MIN;
     let leaves_locks = INIT.get().is_some_and(can_resend);
     loop {
         lock(&READERS).must_stop = true;
@@ -171,21 +173,24 @@ impl InitReplay {
         }
         // The header has a length, an opcode and a request ID; the rest of its 40 bytes is unused.
         let mut words = [0u32; 26];
-        let (low, high) = (init.flags as u32, (init.flags >> 32) as u32);
+        let low = init.flags as u32;
+        let high = (init.flags >> 32) as u32;
         words[..3].copy_from_slice(&[4 * 26, FUSE_INIT, 1]);
         words[10..15].copy_from_slice(&[init.major, init.minor, IO_MAX as u32, low, high]);
         let (socket, mut peer) = UnixStream::pair()?;
         peer.write_all(words.map(u32::to_ne_bytes).as_flattened())?;
-        let (socket, resender) = (socket.into(), Resender { _peer: peer, init });
+        let socket = socket.into();
+        let resender = Resender { _peer: peer, init };
         Ok(InitReplay { socket, resender })
     }
 }
 
 impl Resender {
     pub(super) fn resend(self, device: &File) -> io::Result<()> {
-        match can_resend(&self.init) {
-            true => resend(device),
-            false => Ok(()),
+        if can_resend(&self.init) {
+            resend(device)
+        } else {
+            Ok(())
         }
     }
 }

@@ -57,9 +57,10 @@ const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 pub fn reader_count(device: &OwnedFd) -> usize {
     let stat = nix::sys::stat::fstat(device);
     let is_device = stat.is_ok_and(|st| st.st_mode & S_IFMT == S_IFCHR);
-    match cfg!(target_os = "linux") && is_device {
-        true => READERS,
-        false => 1,
+    if cfg!(target_os = "linux") && is_device {
+        READERS
+    } else {
+        1
     }
 }
 
@@ -82,7 +83,8 @@ pub fn open(
         let pause = handover::stop_if_asked;
         let (socket, ended) =
             relay::start(sockets, device.into(), inheritance.as_ref(), ops, pause)?;
-        (device, teardown) = (socket, Some(ended));
+        device = socket;
+        teardown = Some(ended);
     }
     let raw = Arc::new(File::from(device.try_clone()?));
     let fs = Device {
@@ -142,9 +144,10 @@ fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
         InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
         // A link's target never changes, and inode numbers are never reused.
         InitFlags::FUSE_CACHE_SYMLINKS,
-        match ops.has_file_handles() {
-            true => InitFlags::FUSE_EXPORT_SUPPORT,
-            false => InitFlags::FUSE_NO_EXPORT_SUPPORT,
+        if ops.has_file_handles() {
+            InitFlags::FUSE_EXPORT_SUPPORT
+        } else {
+            InitFlags::FUSE_NO_EXPORT_SUPPORT
         },
     ];
     let idmap = ops.allows_idmap().then_some(InitFlags::FUSE_ALLOW_IDMAP);
@@ -157,14 +160,14 @@ fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
     }
     // A kernel with this feature accepts invalidations.  OpenBSD (protocol 7.19) offers none.
     let explicit = InitFlags::FUSE_EXPLICIT_INVAL_DATA;
-    let cache_mode = match config.capabilities().contains(explicit) {
-        true => CacheMode::Kernel,
+    let cache_mode = if config.capabilities().contains(explicit) {
+        CacheMode::Kernel
+    } else if ops.device_readers > 1 {
         // An old Linux: it would cache pages that fused cannot invalidate reliably.
-        false if ops.device_readers > 1 => {
-            let why = "kernel is too old: use Linux 5.2 or later";
-            return Err(io::Error::other(why));
-        }
-        false => CacheMode::Fused,
+        let why = "kernel is too old: use Linux 5.2 or later";
+        return Err(io::Error::other(why));
+    } else {
+        CacheMode::Fused
     };
     ops.set_cache_mode(cache_mode);
     let maps_direct = InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;

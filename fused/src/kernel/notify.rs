@@ -46,7 +46,8 @@ pub(super) fn start_notifying(ops: &Arc<Ops>, raw: &Arc<File>) {
         Err(e) => log_debug!("kernel: no FUSE_NOTIFY_PRUNE ({e}): unused inodes stay in memory"),
     }
     let start = |name, notify: fn(&Arc<Ops>, &Arc<File>)| {
-        let (ops, raw) = (ops.clone(), raw.clone());
+        let ops = ops.clone();
+        let raw = raw.clone();
         spawn(name, move || loop {
             notify(&ops, &raw);
         });
@@ -98,7 +99,10 @@ fn notify_inodes(ops: &Ops, raw: &File, may_wait: bool) {
 fn notify_inode(ops: &Ops, raw: &File, ino: InodeNo, inval: InodeInval) {
     let mut result = match inval.data {
         _ if ino == InodeNo::ROOT && !ops.invalidations.has_root_attrs() => Ok(()),
-        Some(from) => (ops.invalidations.skip_page_reads(ino, from).into_iter())
+        Some(from) => ops
+            .invalidations
+            .skip_page_reads(ino, from)
+            .into_iter()
             .try_for_each(|range| inval_inode(raw, ino, Some(range))),
         None => inval_inode(raw, ino, None),
     };
@@ -119,9 +123,12 @@ fn notify_inode(ops: &Ops, raw: &File, ino: InodeNo, inval: InodeInval) {
 fn notify_entry(ops: &Ops, raw: &File) {
     // ENOENT only means that the name is not cached.
     let drop_name = |parent: InodeNo, name: &[u8]| drop(inval_entry(raw, parent, name));
-    let expire_name = |parent: InodeNo, name: &[u8]| match ops.can_expire() {
-        true => drop(expire_entry(raw, parent, name)),
-        false => drop_name(parent, NO_NAME),
+    let expire_name = |parent: InodeNo, name: &[u8]| {
+        if ops.can_expire() {
+            drop(expire_entry(raw, parent, name))
+        } else {
+            drop_name(parent, NO_NAME)
+        }
     };
     match ops.invalidations.next_entry() {
         EntryWork::Owner(ino) => ops.refresh_owner(ino, expire_name),

@@ -202,9 +202,10 @@ pub(super) fn prune(raw: &File, inodes: &[InodeNo]) -> io::Result<()> {
 /// How many bytes of entries to request from raftd: the size of the kernel's buffer, since entries
 /// that do not fit are read again.  Linux 6.16 enlarged it from one page.
 pub(super) fn readdir_size(ops: &Ops) -> u32 {
-    match ops.has_large_readdir.load(Ordering::Relaxed) {
-        true => READDIR_SIZE,
-        false => READDIR_MIN as u32,
+    if ops.has_large_readdir.load(Ordering::Relaxed) {
+        READDIR_SIZE
+    } else {
+        READDIR_MIN as u32
     }
 }
 

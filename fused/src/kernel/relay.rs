@@ -120,7 +120,8 @@ pub struct Sockets(OwnedFd, OwnedFd);
 impl Sockets {
     /// Call this as root, which may have larger buffers.
     pub fn new() -> io::Result<Sockets> {
-        let (kind, flags) = (SockType::SeqPacket, SockFlag::SOCK_CLOEXEC);
+        let kind = SockType::SeqPacket;
+        let flags = SockFlag::SOCK_CLOEXEC;
         let (ours, theirs) = socketpair(AddressFamily::Unix, kind, None, flags)?;
         for end in [&ours, &theirs] {
             set_bufs(end.as_fd(), 2 * IO_MAX)?;
@@ -226,7 +227,8 @@ impl Relay {
         passed_on: &SyncSender<()>,
         pause: fn(),
     ) -> io::Result<()> {
-        let (mut buffer, mut is_destroyed) = (vec![0; MESSAGE_MAX], false);
+        let mut buffer = vec![0; MESSAGE_MAX];
+        let mut is_destroyed = false;
         for number in numbers {
             let len = match read_into(self.device.as_fd(), saved::inbox(), &mut buffer) {
                 Err(e) if e.kind() == ErrorKind::Interrupted => continue,

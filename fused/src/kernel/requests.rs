@@ -76,7 +76,8 @@ impl Filesystem for Device {
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let tag = self.tag(req, parent, Class::Lookup);
-        let (caller, at) = (self.caller(req), dentry(parent, name));
+        let caller = self.caller(req);
+        let at = dentry(parent, name);
         let reply = self.ops.interruptible(call(req), entry_reply(tag, reply));
         self.ops.lookup(caller, at, reply);
     }
@@ -89,7 +90,8 @@ impl Filesystem for Device {
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
         let reply = attr_reply(self.tag(req, ino, Class::Getattr), reply);
         let reply = self.ops.interruptible(call(req), reply);
-        let (caller, file) = (self.caller(req), (inode(ino), fh.is_some()));
+        let caller = self.caller(req);
+        let file = (inode(ino), fh.is_some());
         self.ops.getattr(caller, file, is_resent(req), reply);
     }
 
@@ -136,11 +138,9 @@ impl Filesystem for Device {
             mtime: mtime.map(set_time),
             kill_priv: KillPriv::No,
         };
-        let (caller, fh, reply) = (
-            self.verified_caller(req),
-            fh.map(|fh| Fh(fh.0)),
-            attr_reply(tag, reply),
-        );
+        let caller = self.verified_caller(req);
+        let fh = fh.map(|fh| Fh(fh.0));
+        let reply = attr_reply(tag, reply);
         let reply = self.mutation(req, Changed::inode(inode(ino)), reply);
         if let Some(reply) = self.unless_fenced(req, reply) {
             self.ops.setattr(caller, inode(ino), fh, set, reply);
@@ -166,7 +166,8 @@ impl Filesystem for Device {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let (caller, at) = (self.creator(req, owner), dentry(parent, name));
+        let caller = self.creator(req, owner);
+        let at = dentry(parent, name);
         let reply = entry_reply(self.tag(req, parent, Class::Create), reply);
         let run = |reply| self.ops.mknod(caller, at, (mode, umask), rdev, reply);
         self.once(req, Changed::name(at), reply, run);
@@ -182,7 +183,8 @@ impl Filesystem for Device {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let (caller, at) = (self.creator(req, owner), dentry(parent, name));
+        let caller = self.creator(req, owner);
+        let at = dentry(parent, name);
         let mode = (S_IFDIR | mode & 0o7777, umask);
         let reply = entry_reply(self.tag(req, parent, Class::Create), reply);
         let run = |reply| self.ops.mkdir(caller, at, mode, reply);
@@ -190,14 +192,16 @@ impl Filesystem for Device {
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let (caller, at) = (self.caller(req), dentry(parent, name));
+        let caller = self.caller(req);
+        let at = dentry(parent, name);
         let reply = empty_reply(self.tag(req, parent, Class::Remove), reply);
         let run = |reply| self.ops.unlink(caller, at, reply);
         self.once(req, Changed::name(at), reply, run);
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let (caller, at) = (self.caller(req), dentry(parent, name));
+        let caller = self.caller(req);
+        let at = dentry(parent, name);
         let reply = empty_reply(self.tag(req, parent, Class::Remove), reply);
         let run = |reply| self.ops.rmdir(caller, at, reply);
         self.once(req, Changed::name(at), reply, run);
@@ -212,7 +216,8 @@ impl Filesystem for Device {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let (caller, at) = (self.creator(req, owner), dentry(parent, name));
+        let caller = self.creator(req, owner);
+        let at = dentry(parent, name);
         let target = target.as_os_str().as_bytes();
         let reply = entry_reply(self.tag(req, parent, Class::Create), reply);
         let run = |reply| self.ops.symlink(caller, at, target, reply);
@@ -231,14 +236,17 @@ impl Filesystem for Device {
         reply: ReplyEmpty,
     ) {
         let tag = self.tag(req, parent, Class::Rename);
-        let (from, to) = (dentry(parent, name), dentry(newparent, newname));
-        let (caller, reply) = (self.caller(req), empty_reply(tag, reply));
+        let from = dentry(parent, name);
+        let to = dentry(newparent, newname);
+        let caller = self.caller(req);
+        let reply = empty_reply(tag, reply);
         let run = |reply| self.ops.rename(caller, from, to, flags.bits(), reply);
         self.once(req, Changed::name(from).and_name(to), reply, run);
     }
 
     fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let (caller, at) = (self.caller(req), dentry(parent, name));
+        let caller = self.caller(req);
+        let at = dentry(parent, name);
         let reply = entry_reply(self.tag(req, parent, Class::Create), reply);
         let run = |reply| self.ops.link(caller, inode(ino), at, reply);
         self.once(req, Changed::name(at), reply, run);
@@ -275,7 +283,9 @@ impl Filesystem for Device {
     ) {
         let tag = self.tag(req, ino, Class::Read);
         let at = file_pos(ino, fh, offset);
-        let (ops, cred, reply) = (&self.ops, self.cred(req), data_reply(tag, reply));
+        let ops = &self.ops;
+        let cred = self.cred(req);
+        let reply = data_reply(tag, reply);
         // Linux sends a lock owner only with direct reads.
         if lock_owner.is_none() {
             return ops.read_pages(call(req), cred, (at, size), reply);
@@ -303,16 +313,18 @@ impl Filesystem for Device {
         if !mapped {
             self.ops.end_size_check(req.pid(), inode(ino));
         }
-        let kills = match self.killpriv_v2 {
-            true => write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
-            false => !mapped && self.cred(req).uid != 0,
+        let kills = if self.killpriv_v2 {
+            write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID)
+        } else {
+            !mapped && self.cred(req).uid != 0
         };
         let at = file_pos(ino, fh, offset);
         // Not `self.caller`: the thread need not be waiting for this WRITE.
         let pid = req.pid();
-        let cred = match mapped {
-            true => self.ops.opener_cred(at.fh),
-            false => sent_cred(req).unwrap_or_else(|| self.ops.writer_cred(pid)),
+        let cred = if mapped {
+            self.ops.opener_cred(at.fh)
+        } else {
+            sent_cred(req).unwrap_or_else(|| self.ops.writer_cred(pid))
         };
         let mut write = WriteIn {
             at,
@@ -325,7 +337,8 @@ impl Filesystem for Device {
         };
         self.ops.recognize_append(pid, &mut write);
         let appends = write.flags & libc::O_APPEND != 0;
-        let (ops, len) = (self.ops.clone(), data.len() as u64);
+        let ops = self.ops.clone();
+        let len = data.len() as u64;
         let reply = Serial::new(tag, reply);
         let reply: Reply<u32> = Box::new(move |result| match result {
             Ok(len) => reply.send_counted(len.into(), |reply| reply.written(len)),
@@ -356,8 +369,11 @@ impl Filesystem for Device {
         reply: ReplyEmpty,
     ) {
         let tag = self.tag(req, ino, Class::Close);
-        let (caller, fh, reply) = (self.caller(req), Fh(fh.0), empty_reply(tag, reply));
-        let (kind, changed) = (CallKind::Close, Changed::default());
+        let caller = self.caller(req);
+        let fh = Fh(fh.0);
+        let reply = empty_reply(tag, reply);
+        let kind = CallKind::Close;
+        let changed = Changed::default();
         let reply = self.ops.interruptible_as(call(req), kind, changed, reply);
         self.ops.flush(caller, inode(ino), fh, lock_owner.0, reply);
     }
@@ -419,7 +435,8 @@ impl Filesystem for Device {
 
     fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, at: u64, reply: ReplyDirectory) {
         let reply = self.readdir_reply(req, ino, reply);
-        let (at, most) = (file_pos(ino, fh, at), readdir_size(&self.ops));
+        let at = file_pos(ino, fh, at);
+        let most = readdir_size(&self.ops);
         let size = relay::dir_size(req.request_id().0).map_or(most, |size| size.min(most));
         let reply = self.ops.interruptible(call(req), reply);
         self.ops.readdir(self.cred(req), at, size, false, reply);
@@ -434,7 +451,8 @@ impl Filesystem for Device {
         reply: ReplyDirectoryPlus,
     ) {
         let entries = self.readdirplus_reply(req, ino, reply);
-        let (at, size) = (file_pos(ino, fh, offset), readdir_size(&self.ops));
+        let at = file_pos(ino, fh, offset);
+        let size = readdir_size(&self.ops);
         let reply = self.ops.interruptible(call(req), entries);
         self.ops.readdir(self.cred(req), at, size, true, reply);
     }
@@ -450,7 +468,8 @@ impl Filesystem for Device {
         reply: ReplyEmpty,
     ) {
         let tag = self.tag(req, ino, Class::Other);
-        let (caller, reply) = (self.verified_caller(req), empty_reply(tag, reply));
+        let caller = self.verified_caller(req);
+        let reply = empty_reply(tag, reply);
         let at = file_pos(ino, fh, offset);
         let reply = self.mutation(req, Changed::inode(inode(ino)), reply);
         if let Some(reply) = self.unless_fenced(req, reply) {
@@ -483,8 +502,12 @@ impl Filesystem for Device {
     fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {
         let tag = self.tag(req, ino, Class::Other);
         let reply = callback(tag, reply, ReplyStatfs::error, |reply, st: Statfs| {
-            let (blocks, free, bsize) = (st.bytes / BLOCK, st.bytes_free / BLOCK, BLOCK as u32);
-            let (files, ffree, namelen) = (st.inodes, st.inodes_free, NAME_MAX as u32);
+            let blocks = st.bytes / BLOCK;
+            let free = st.bytes_free / BLOCK;
+            let bsize = BLOCK as u32;
+            let files = st.inodes;
+            let ffree = st.inodes_free;
+            let namelen = NAME_MAX as u32;
             let avail = st.bytes_available / BLOCK;
             reply.statfs(blocks, free, avail, files, ffree, bsize, namelen, bsize);
         });
@@ -575,19 +598,20 @@ impl Filesystem for Device {
         reply: ReplyEmpty,
     ) {
         let tag = self.tag(req, ino, Class::Setattr);
-        let (caller, ino, name) = (self.verified_caller(req), inode(ino), name.as_bytes());
-        let (ops, reply) = (&self.ops, empty_reply(tag, reply));
+        let caller = self.verified_caller(req);
+        let ino = inode(ino);
+        let name = name.as_bytes();
+        let ops = &self.ops;
+        let reply = empty_reply(tag, reply);
         let run = |reply| ops.setxattr(caller, ino, name, value, flags, position, reply);
         self.once(req, Changed::inode(ino), reply, run);
     }
 
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let tag = self.tag(req, ino, Class::Getattr);
-        let (caller, name, reply) = (
-            self.caller(req),
-            name.as_bytes(),
-            xattr_reply(tag, size, reply),
-        );
+        let caller = self.caller(req);
+        let name = name.as_bytes();
+        let reply = xattr_reply(tag, size, reply);
         let reply = self
             .ops
             .interruptible_data(call(req), CallKind::Read, reply);
@@ -596,7 +620,8 @@ impl Filesystem for Device {
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let tag = self.tag(req, ino, Class::Getattr);
-        let (caller, reply) = (self.verified_caller(req), xattr_reply(tag, size, reply));
+        let caller = self.verified_caller(req);
+        let reply = xattr_reply(tag, size, reply);
         let reply = self
             .ops
             .interruptible_data(call(req), CallKind::Read, reply);
@@ -605,11 +630,9 @@ impl Filesystem for Device {
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let tag = self.tag(req, ino, Class::Setattr);
-        let (caller, name, reply) = (
-            self.verified_caller(req),
-            name.as_bytes(),
-            empty_reply(tag, reply),
-        );
+        let caller = self.verified_caller(req);
+        let name = name.as_bytes();
+        let reply = empty_reply(tag, reply);
         let run = |reply| self.ops.removexattr(caller, inode(ino), name, reply);
         self.once(req, Changed::inode(inode(ino)), reply, run);
     }
@@ -667,7 +690,8 @@ impl Filesystem for Device {
             ops.publish_handle(opened.fh, id, caller, flags);
         });
         let reply = self.ops.interruptible(call(req), reply);
-        let (parent, mode) = (inode(parent), (mode, umask));
+        let parent = inode(parent);
+        let mode = (mode, umask);
         if let Some(reply) = self.unless_fenced(req, reply) {
             self.ops.tmpfile(caller, parent, mode, flags, reply);
         }

@@ -41,7 +41,9 @@ impl Outcome for AttrOut {
     /// The attributes are on record as known to the kernel, which may have any older permissions.
     fn discard(self, ops: &Ops) {
         if let Some(cache) = lock(&ops.state).inodes.kernel_cache(self.attr.ino) {
-            let (mode, uid, gid) = (0o777, 0, 0);
+            let mode = 0o777;
+            let uid = 0;
+            let gid = 0;
             cache.add_old_access(self.attr.ino, Access { mode, uid, gid });
         }
         ops.invalidate_inode(self.attr.ino, None);
@@ -96,7 +98,8 @@ pub struct Changed {
 
 impl Changed {
     pub fn inode(ino: InodeNo) -> Changed {
-        let (inode, names) = (Some(ino), Vec::new());
+        let inode = Some(ino);
+        let names = Vec::new();
         Changed { inode, names }
     }
 
@@ -177,7 +180,8 @@ impl Ops {
         reply: Reply<T>,
         clean_up: impl FnOnce(&Ops, Option<T>) + Send + 'static,
     ) -> Reply<T> {
-        let (ops, tracked) = (self.clone(), self.track(call, kind, reply));
+        let ops = self.clone();
+        let tracked = self.track(call, kind, reply);
         Box::new(move |result| match tracked.take() {
             Some(reply) => reply(result),
             None => clean_up(&ops, result.ok()),

@@ -90,12 +90,12 @@ impl State {
                 false
             }
         };
-        let ttl = match cacheable {
-            false => Ttl::ZERO,
-            true if self.needs_lease => {
-                (self.names.gates).attr_ttl(attr.ino, attr.is_dir(), leased)
-            }
-            true => Ttl::after(TTL),
+        let ttl = if !cacheable {
+            Ttl::ZERO
+        } else if self.needs_lease {
+            self.names.gates.attr_ttl(attr.ino, attr.is_dir(), leased)
+        } else {
+            Ttl::after(TTL)
         };
         debug_assert!(ttl.is_zero() || !(stale || self.strict), "stale TTL");
         AttrOut { attr, ttl }

@@ -67,7 +67,8 @@ impl Ops {
         if let Some((cred, _)) = known.filter(|(_, at)| now < *at + RECENT) {
             return cred;
         }
-        let (cred, mut recent) = (self.current_cred(pid), lock(&self.recent_creds));
+        let cred = self.current_cred(pid);
+        let mut recent = lock(&self.recent_creds);
         if recent.len() >= THREADS_MAX {
             recent.clear();
         }
@@ -88,9 +89,10 @@ impl Ops {
     /// The IDs of a writing thread.  When space is low, they decide whether it gets the reserve.
     pub fn writer_cred(&self, pid: u32) -> Cred {
         let is_low = lock(&self.state).data.is_low_on_space();
-        match is_low {
-            true => self.current_cred(pid),
-            false => self.recent_cred(pid),
+        if is_low {
+            self.current_cred(pid)
+        } else {
+            self.recent_cred(pid)
         }
     }
 

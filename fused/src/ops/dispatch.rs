@@ -56,9 +56,10 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
             cache,
         } => {
             let data = imsg.frame.get(imsg.bulk_at..).unwrap_or(&[]);
-            let cache = match ops.can_recall.load(Ordering::Relaxed) {
-                true => cache,
-                false => CacheGrant::default(),
+            let cache = if ops.can_recall.load(Ordering::Relaxed) {
+                cache
+            } else {
+                CacheGrant::default()
             };
             ops.on_response(id, AsOf { index, cache }, result, dirs, (fd, data));
         }
@@ -136,7 +137,8 @@ impl Ops {
         };
         match &mut request.completion {
             Completion::Write(write) if !write.sync => {
-                let (reply, len) = (write.acknowledge(), write.len);
+                let reply = write.acknowledge();
+                let len = write.len;
                 let (ino, end) = write.inode_and_end();
                 state.inodes.get_or_new(ino).grow(end);
                 drop(state);

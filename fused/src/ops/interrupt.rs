@@ -276,9 +276,10 @@ impl Ops {
         if std::mem::replace(&mut call.interrupted, true) {
             return;
         }
-        match is_lock_wait {
-            true => call.deadline = Some(Instant::now() + GRACE),
-            false => call.examine_at = Some(call.began + GRACE),
+        if is_lock_wait {
+            call.deadline = Some(Instant::now() + GRACE);
+        } else {
+            call.examine_at = Some(call.began + GRACE);
         }
         self.calls.watch(&mut table);
         drop(table);

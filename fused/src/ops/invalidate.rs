@@ -45,7 +45,8 @@ impl Ops {
         }
         let cache = &mut state.inodes.get_or_new(ino).kernel_cache;
         let cacheable = !cache.is_uncacheable();
-        let (has_attrs, is_cached) = (cache.has_attrs(), cache.remote_change(data));
+        let has_attrs = cache.has_attrs();
+        let is_cached = cache.remote_change(data);
         if cache.take_new(Instant::now()) {
             let again = Instant::now() + SETTLE_TIME;
             self.defer_reply(&mut state, Ticket::until(again), move |ops, _| {
@@ -154,7 +155,8 @@ impl Ops {
     /// Handles a READ into the page cache.  If an invalidation has skipped it, it is repeated, but
     /// only once: further invalidations wait, so that it ends although the file keeps changing.
     pub fn read_pages(self: &Arc<Self>, call: Call, cred: Cred, of: (FilePos, u32), to: DataReply) {
-        let (ops, (at, size)) = (self.clone(), of);
+        let ops = self.clone();
+        let (at, size) = of;
         let range = at.offset..at.offset.saturating_add(size.into());
         lock(&self.invalidations.page_reads).insert(call.id, (at.ino, range, false));
         let end = move |ops: &Ops| lock(&ops.invalidations.page_reads).remove(&call.id);

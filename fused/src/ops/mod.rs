@@ -131,7 +131,8 @@ struct AsOf {
 
 impl Response<'_> {
     fn as_of(&self) -> AsOf {
-        let (index, mut cache) = (self.index, self.cache);
+        let index = self.index;
+        let mut cache = self.cache;
         // With attributes, that grant is for the names inside a directory, not for its own.
         if matches!(self.result, Ok(FsRep::Attr(_))) {
             cache.names = Duration::ZERO;

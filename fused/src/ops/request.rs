@@ -50,12 +50,14 @@ impl State {
     /// The error for a mutation that is not sent, because the mount is read-only or does not wait
     /// for the lost quorum, or because it would be held for raftd in vain, or with too many others.
     pub(super) fn local_refusal(&self, mount: &Mount, op: &FsOp) -> Option<FsError> {
-        match op.is_mutation() {
-            true if mount.read_only || !self.waits_for_quorum(mount) => Some(FsError::ReadOnly),
-            true if self.takeover.is_outside_cluster || self.takeover.is_full() => {
-                Some(FsError::Io)
-            }
-            _ => None,
+        if !op.is_mutation() {
+            None
+        } else if mount.read_only || !self.waits_for_quorum(mount) {
+            Some(FsError::ReadOnly)
+        } else if self.takeover.is_outside_cluster || self.takeover.is_full() {
+            Some(FsError::Io)
+        } else {
+            None
         }
     }
 }
@@ -67,9 +69,10 @@ impl Ops {
 
     /// The deadline of a request, shortened if a `cached` result can stand in for the response.
     pub(super) fn fallback_deadline(&self, cached: bool) -> Instant {
-        match cached {
-            true => Instant::now() + FALLBACK_TIMEOUT.min(self.mount.timeout),
-            false => self.deadline(),
+        if cached {
+            Instant::now() + FALLBACK_TIMEOUT.min(self.mount.timeout)
+        } else {
+            self.deadline()
         }
     }
 
@@ -91,7 +94,8 @@ impl Ops {
 
     /// Sends `op`, to which raftd does not respond.
     pub(super) fn send_oneway(&self, op: FsOp) {
-        let (id, cred) = (ReqId(0), Cred::default());
+        let id = ReqId(0);
+        let cred = Cred::default();
         self.control.send(&FusedToRaftd::Req { id, cred, op });
     }
 

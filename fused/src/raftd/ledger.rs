@@ -92,9 +92,10 @@ impl Ledger {
 
     /// Keeps request `id` from being repeated, unless it is too late for that.
     pub fn cancel(&mut self, id: ReqId) -> Option<Unanswered> {
-        match self.is_resumed {
-            true => None,
-            false => self.requests.remove(&id),
+        if self.is_resumed {
+            None
+        } else {
+            self.requests.remove(&id)
         }
     }
 

@@ -35,7 +35,9 @@ pub struct Access {
 
 impl Access {
     pub fn of(attr: &Attr) -> Access {
-        let (mode, uid, gid) = (attr.mode, attr.uid, attr.gid);
+        let mode = attr.mode;
+        let uid = attr.uid;
+        let gid = attr.gid;
         Access { mode, uid, gid }
     }
 }
@@ -91,7 +93,8 @@ fn entries(acl: &[u8]) -> impl Iterator<Item = (u16, u32, u32)> + '_ {
     let body = acl.get(HEADER_LEN..).unwrap_or_default();
     body.chunks_exact(ENTRY_LEN).filter_map(|entry| {
         let [a, b, perm, _, id @ ..] = <[u8; ENTRY_LEN]>::try_from(entry).ok()?;
-        let (tag, id) = (u16::from_le_bytes([a, b]), u32::from_le_bytes(id));
+        let tag = u16::from_le_bytes([a, b]);
+        let id = u32::from_le_bytes(id);
         Some((tag, u32::from(perm), id))
     })
 }

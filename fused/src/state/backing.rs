@@ -86,10 +86,12 @@ impl Checksums {
         let mut blocks = bytes.chunks(BLOCK as usize).zip(known);
         let is_unchecked =
             |(block, known): (&[u8], &u32)| *known == UNKNOWN && block.iter().any(|b| *b != 0);
-        match checksum::verify_blocks(bytes, known) {
-            false => Verdict::Mismatch,
-            true if is_longer || is_short || blocks.any(is_unchecked) => Verdict::Unknown,
-            true => Verdict::Valid,
+        if !checksum::verify_blocks(bytes, known) {
+            Verdict::Mismatch
+        } else if is_longer || is_short || blocks.any(is_unchecked) {
+            Verdict::Unknown
+        } else {
+            Verdict::Valid
         }
     }
 }
@@ -189,7 +191,8 @@ impl Backing {
 
     /// Whether checksums are cached for `len` bytes at the block-aligned `offset`.
     pub fn has_checksums(&self, offset: u64, len: usize) -> bool {
-        let (first, count) = (offset / BLOCK, (len as u64).div_ceil(BLOCK));
+        let first = offset / BLOCK;
+        let count = (len as u64).div_ceil(BLOCK);
         let known = lock(&self.checksums);
         let checksums = known.get(&(first / CHECKSUM_WINDOW));
         checksums.is_some_and(|checksums| checksums.slice(first, count).is_some())

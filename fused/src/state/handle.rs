@@ -306,9 +306,10 @@ impl Handles {
         let handle = self.table.get_mut(&fh)?;
         let is_contiguous =
             std::mem::take(&mut handle.is_inherited) || handle.write_end == Some(at);
-        let error = match is_contiguous {
-            true => self.error(fh).map(Report::from),
-            false => self.take_error(fh),
+        let error = if is_contiguous {
+            self.error(fh).map(Report::from)
+        } else {
+            self.take_error(fh)
         };
         let end = at.saturating_add(len as u64);
         let handle = self.table.get_mut(&fh)?;
@@ -394,7 +395,8 @@ mod tests {
     #[test]
     fn errors_stay_until_reported() {
         let mut handles = Handles::default();
-        let (a, b) = (InodeNo(2), InodeNo(3));
+        let a = InodeNo(2);
+        let b = InodeNo(3);
         let writer = handles.open(Handle::new(a, true, false, false));
         let other = handles.open(Handle::new(a, true, false, false));
         let reader = handles.open(Handle::new(a, false, false, false));
@@ -431,7 +433,9 @@ mod tests {
 
     #[test]
     fn an_inherited_error_outlasts_a_short_write() {
-        let (mut handles, fh, error) = (Handles::default(), Fh(1), Some(FsError::Io));
+        let mut handles = Handles::default();
+        let fh = Fh(1);
+        let error = Some(FsError::Io);
         handles.restore(SavedHandle {
             fh,
             ino: InodeNo(2),

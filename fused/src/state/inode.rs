@@ -170,7 +170,8 @@ impl<W> Inode<W> {
         self.is_access_revoked = false;
         self.has_had_xattrs |= attr.xattrs;
         self.update_atime_due(attr);
-        (self.size, self.is_size_unknown) = (attr.size, false);
+        self.size = attr.size;
+        self.is_size_unknown = false;
         self.kind = attr.mode & S_IFMT;
         if attr.generation != 0 && self.generation != attr.generation {
             self.generation = attr.generation;
@@ -195,7 +196,9 @@ impl<W> Inode<W> {
     /// Whether the kernel was last sent permissions that check otherwise than `access`.
     pub fn has_other_access(&self, access: Access) -> bool {
         let checked = |it: Access| (it.mode & 0o777, it.uid, it.gid);
-        (self.access.as_ref()).is_some_and(|(old, _)| checked(*old) != checked(access))
+        self.access
+            .as_ref()
+            .is_some_and(|(old, _)| checked(*old) != checked(access))
     }
 
     /// Whether the kernel may have checked against another ACL than that of the current `attr`.
@@ -221,7 +224,9 @@ impl<W> Inode<W> {
 
     /// Whether the mode last sent to the kernel lets every user search this directory.
     pub fn is_public(&self) -> bool {
-        (self.access.as_ref()).is_some_and(|(access, _)| access.mode & 0o111 == 0o111)
+        self.access
+            .as_ref()
+            .is_some_and(|(access, _)| access.mode & 0o111 == 0o111)
     }
 
     /// The mode last sent to the kernel; 0 unless it is a regular file.
@@ -254,9 +259,10 @@ impl<W> Inode<W> {
 
     /// The owner against which the kernel checks permissions; `INVALID_UID` if that is unknown.
     pub fn owner(&self) -> Option<u32> {
-        match self.owner_changed {
-            true => Some(INVALID_UID),
-            false => self.owner,
+        if self.owner_changed {
+            Some(INVALID_UID)
+        } else {
+            self.owner
         }
     }
 
@@ -273,7 +279,8 @@ impl<W> Inode<W> {
     /// Records the owner and group sent to the kernel, perhaps for a SETATTR not applied yet.
     pub fn record_owner(&mut self, attr: &Attr) {
         if self.sent_owner() != Some((attr.uid, attr.gid)) {
-            (self.owner, self.group) = (Some(attr.uid), Some(attr.gid));
+            self.owner = Some(attr.uid);
+            self.group = Some(attr.gid);
             self.save();
         }
     }
@@ -475,7 +482,8 @@ impl<W> Inodes<W> {
     pub fn looked_up_with(&mut self, attr: &Attr) -> bool {
         let (inode, was_known) = self.count_lookup(attr.ino);
         inode.kind = attr.mode & S_IFMT;
-        (inode.owner, inode.group) = (Some(attr.uid), Some(attr.gid));
+        inode.owner = Some(attr.uid);
+        inode.group = Some(attr.gid);
         inode.save();
         was_known
     }
@@ -652,7 +660,8 @@ mod tests {
 
     #[test]
     fn inodes_stay_while_known_or_active() {
-        let (mut inodes, ino) = (Inodes::<()>::new(8), InodeNo(2));
+        let mut inodes = Inodes::<()>::new(8);
+        let ino = InodeNo(2);
         assert!(inodes.is_known(InodeNo::ROOT));
         inodes.looked_up(ino);
         inodes.looked_up(ino);
@@ -712,7 +721,8 @@ mod tests {
     /// The owner stays uncertain, whatever is sent, until the kernel forgets the inode.
     #[test]
     fn owner_is_uncertain_after_remote_chown() {
-        let (mut inodes, ino) = (Inodes::<()>::new(8), InodeNo(2));
+        let mut inodes = Inodes::<()>::new(8);
+        let ino = InodeNo(2);
         let attr = |uid| Attr {
             ino,
             uid,

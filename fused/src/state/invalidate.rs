@@ -199,9 +199,11 @@ impl Invalidations {
     /// Returns the ranges of `ino` from offset `from` that no slow READ has locked (see `page_reads`).
     /// Others get time to finish: after a truncation, the kernel pads a repeated READ with zeros.
     pub fn skip_page_reads(&self, ino: InodeNo, mut from: u64) -> Vec<Range<u64>> {
-        let (mut all, mut ranges) = (lock(&self.page_reads), Vec::new());
+        let mut all = lock(&self.page_reads);
+        let mut ranges = Vec::new();
         let within = all.iter().filter(|(_, r)| r.0 == ino && r.1.end > from);
-        let (ids, began) = (Vec::from_iter(within.map(|(id, _)| *id)), Instant::now());
+        let ids = Vec::from_iter(within.map(|(id, _)| *id));
+        let began = Instant::now();
         while began.elapsed() < SLOW_READ && ids.iter().any(|id| all.get(id).is_some_and(|r| !r.2))
         {
             drop(all);
@@ -217,7 +219,8 @@ impl Invalidations {
         reads.sort_by_key(|(_, range, _)| range.start);
         for (_, range, must_repeat) in reads {
             ranges.extend((from < range.start).then_some(from..range.start));
-            (from, *must_repeat) = (from.max(range.end), true);
+            from = from.max(range.end);
+            *must_repeat = true;
         }
         ranges.push(from..u64::MAX);
         ranges
@@ -374,9 +377,10 @@ impl Invalidations {
         let mut entries = lock(&self.entries);
         loop {
             if let Some(((parent, name), lost)) = entries.queue.pop() {
-                return match name.is_empty() {
-                    true => EntryWork::Owner(parent),
-                    false => EntryWork::Entry { parent, name, lost },
+                return if name.is_empty() {
+                    EntryWork::Owner(parent)
+                } else {
+                    EntryWork::Entry { parent, name, lost }
                 };
             }
             if entries.prune > 0 {

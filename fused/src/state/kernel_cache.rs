@@ -113,8 +113,10 @@ impl KernelCache {
 
     /// Assumes the worst of what a predecessor has let the kernel cache.
     pub fn inherit(&mut self) {
-        (self.has_attrs, self.uncacheable) = (true, true);
-        (self.pages_end, self.min_size) = (u64::MAX, 0);
+        self.has_attrs = true;
+        self.uncacheable = true;
+        self.pages_end = u64::MAX;
+        self.min_size = 0;
     }
 
     /// Records that attributes are sent to the kernel, and returns whether they may get a TTL.
@@ -198,7 +200,8 @@ impl KernelCache {
     /// and the attributes in its own reply overwrite the cache unconditionally.
     pub fn local_change(&mut self, now: Instant) {
         self.generation += 1;
-        (self.is_changed, self.changed_at) = (true, Some(now));
+        self.is_changed = true;
+        self.changed_at = Some(now);
         self.is_new = false;
     }
 
@@ -314,7 +317,9 @@ impl KernelCache {
         self.generation += 1;
         if self.old_access.len() >= OLD_ACCESS_MAX {
             // One entry that allows everything stands for all further ones.
-            (access.mode, access.uid, access.gid) = (0o777, 0, 0);
+            access.mode = 0o777;
+            access.uid = 0;
+            access.gid = 0;
         }
         if !self.old_access().contains(&access) {
             let saved = Fact::OldAccess(ino, access).save();
@@ -463,8 +468,9 @@ mod tests {
 
     #[test]
     fn next_request_confirms_a_reply() {
-        let (mut threads, mut cache, now) =
-            (ThreadTable::default(), KernelCache::new(), Instant::now());
+        let mut threads = ThreadTable::default();
+        let mut cache = KernelCache::new();
+        let now = Instant::now();
         let ask = |threads: &mut ThreadTable, cache: &mut KernelCache, pid| {
             if let Some((_, generation)) = threads.take_confirmed(pid) {
                 cache.confirm(generation);

@@ -55,6 +55,7 @@ pub fn all() -> Box<Latencies> {
 }
 
 pub fn traffic() -> Traffic {
-    let (read, written) = (BYTES_READ.load(Relaxed), BYTES_WRITTEN.load(Relaxed));
+    let read = BYTES_READ.load(Relaxed);
+    let written = BYTES_WRITTEN.load(Relaxed);
     Traffic { read, written }
 }

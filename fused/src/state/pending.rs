@@ -62,9 +62,10 @@ impl<W> Pending<W> {
         self.mutations.retain(|m| m.id != id);
         let mut ready = Vec::new();
         for waiter in std::mem::take(&mut self.waiters) {
-            match self.blocks(waiter.upto, &waiter.range) {
-                true => self.waiters.push(waiter),
-                false => ready.push(waiter.wake),
+            if self.blocks(waiter.upto, &waiter.range) {
+                self.waiters.push(waiter);
+            } else {
+                ready.push(waiter.wake);
             }
         }
         debug_assert!(self.has_any() || self.waiters.is_empty());

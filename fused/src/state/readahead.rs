@@ -72,10 +72,12 @@ impl Readahead {
         let from = usize::try_from(offset.checked_sub(self.offset)?).ok()?;
         let to = from.checked_add(size as usize)?;
         let len = bytes.len();
-        let range = match to <= len {
-            true => from..to,
-            false if self.at_eof => from.min(len)..len,
-            false => return None,
+        let range = if to <= len {
+            from..to
+        } else if self.at_eof {
+            from.min(len)..len
+        } else {
+            return None;
         };
         Some((bytes, range))
     }

@@ -374,7 +374,8 @@ impl Fact<'_> {
 impl Drop for Saved {
     fn drop(&mut self) {
         if let Some(memory) = SAVED_STATE.get().filter(|_| self.0 != 0) {
-            let (mut free, (size, _)) = (lock(&memory.free), memory.header(self.0));
+            let mut free = lock(&memory.free);
+            let (size, _) = memory.header(self.0);
             memory.set(self.0, (size as u64) << 32);
             free.get_mut(size)
                 .into_iter()
@@ -423,7 +424,8 @@ impl SavedState {
 
     /// Stores the first `len` bytes of `buffer` in a cell.
     fn put(&self, buffer: &[u8], len: usize) -> Option<usize> {
-        let (mut free, size) = (lock(&self.free), len.div_ceil(8));
+        let mut free = lock(&self.free);
+        let size = len.div_ceil(8);
         let header = (size as u64) << 32;
         let cell = free.get_mut(size)?.pop().or_else(|| {
             let cell = self.get(END_AT) as usize;
@@ -441,7 +443,9 @@ impl SavedState {
 
     /// Fills the free lists, and returns the cells in use.
     fn scan(&self) -> Option<Vec<usize>> {
-        let (mut free, mut used, mut cell) = (lock(&self.free), Vec::new(), CELLS_AT);
+        let mut free = lock(&self.free);
+        let mut used = Vec::new();
+        let mut cell = CELLS_AT;
         while cell < WORDS.min(self.get(END_AT) as usize) {
             let (size, is_used) = self.header(cell);
             let list = free.get_mut(size).filter(|_| size > 0)?;
@@ -474,7 +478,8 @@ mod tests {
 
     #[test]
     fn the_previous_release_skips_the_longest_request() {
-        let (mut buffer, bytes) = ([0; FACT_WORDS * 8], &[7; REQUEST_MAX][..]);
+        let mut buffer = [0; FACT_WORDS * 8];
+        let bytes = &[7; REQUEST_MAX][..];
         let number = u64::MAX;
         Fact::Request { number, bytes }.encode(&mut buffer).unwrap();
         let first = postcard::from_bytes(&buffer);

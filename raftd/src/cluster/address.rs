@@ -31,10 +31,12 @@ pub(super) const LISTEN_ON_IPV6: &str = "set \"listen on ::\" in dfsd.conf, and 
 /// The advice to record `addr` for `node`.  A wildcard gives only the port, which the command needs
 /// too: it would otherwise record the default.
 pub(super) fn advise(node: NodeId, addr: SocketAddr) -> String {
-    let (ip, port) = (addr.ip(), addr.port());
-    match ip.is_unspecified() {
-        true => format!("run dfsctl address {node} ADDRESS {port} with the present address"),
-        false => format!("run dfsctl address {node} {ip} {port}"),
+    let ip = addr.ip();
+    let port = addr.port();
+    if ip.is_unspecified() {
+        format!("run dfsctl address {node} ADDRESS {port} with the present address")
+    } else {
+        format!("run dfsctl address {node} {ip} {port}")
     }
 }
 
@@ -63,7 +65,8 @@ pub(super) async fn check_first(
     warnings: &mut Vec<String>,
 ) -> Result<(), String> {
     check_unicast(addr)?;
-    let (ip, listen) = (addr.ip().to_canonical(), conf.listen.ip());
+    let ip = addr.ip().to_canonical();
+    let listen = conf.listen.ip();
     if ip == listen {
         return Ok(());
     }
@@ -95,7 +98,8 @@ pub(super) async fn check_member(
 ) -> Result<(), String> {
     let addr = member.addr;
     check_unicast(addr)?;
-    let (ip, members) = (addr.ip().to_canonical(), current_members(consensus));
+    let ip = addr.ip().to_canonical();
+    let members = current_members(consensus);
     let others = members.iter().filter(|(_, m)| m.key != member.key);
     let hosts = others.map(|(_, m)| m.addr.ip()).chain(from);
     let hosts = hosts.map(|ip| ip.to_canonical());

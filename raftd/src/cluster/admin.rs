@@ -75,7 +75,8 @@ pub async fn leave(consensus: &Consensus, delegations: &Delegations) -> Result<(
 
 /// Whether this node votes, and the other voters that are up are no majority.
 fn is_needed_for_quorum(consensus: &Consensus) -> bool {
-    let (me, m) = (consensus.id(), consensus.metrics());
+    let me = consensus.id();
+    let m = consensus.metrics();
     let voters = || m.membership_config.voter_ids();
     let others_up = voters().filter(|id| *id != me && consensus.is_up(*id));
     is_voter(&m, me) && 2 * others_up.count() <= voters().count()

@@ -177,7 +177,9 @@ impl SourceTask {
     /// Sends "?" to the child process for each query, and publishes each line that it returns.
     async fn query_child(&self, socket: OwnedFd) -> io::Result<Infallible> {
         let (read, mut write) = UnixStream::from_std(socket.into())?.into_split();
-        let (mut read, mut line, mut is_waiting) = (BufReader::new(read), Vec::new(), false);
+        let mut read = BufReader::new(read);
+        let mut line = Vec::new();
+        let mut is_waiting = false;
         loop {
             let mut rest = (&mut read).take(LINE_MAX);
             tokio::select! {
@@ -236,7 +238,9 @@ impl SourceTask {
             let datagram = encode_datagram(peers.me.node, own, is_query, nonce, &key.pkcs8)?;
             socket.send_to(&datagram, (group, DEFAULTS.port)).await
         };
-        let (mut found, mut due, mut sent_nonce) = (BTreeMap::new(), None, 0);
+        let mut found = BTreeMap::new();
+        let mut due = None;
+        let mut sent_nonce = 0;
         let mut answered = Instant::now();
         let mut datagram = [0; DATAGRAM_LEN + 1];
         loop {
@@ -301,12 +305,14 @@ fn encode_datagram(
 fn verify_datagram(peers: &Peers, datagram: &[u8]) -> Option<(NodeId, SocketAddr, bool, u64)> {
     let (mut fields, signature) = datagram.split_at_checked(SIGNED_LEN)?;
     let signed = fields;
-    let (magic, node) = (fields.get_u64(), NodeId(fields.get_u64_le()));
+    let magic = fields.get_u64();
+    let node = NodeId(fields.get_u64_le());
     let key = peers.me.store.known_peers().key_of(node)?;
     let is_from_peer = magic == u64::from_be_bytes(*MAGIC) && peers.knows(node);
     let is_authentic = is_from_peer && key.has_signed(signed, signature);
     is_authentic.then(|| {
-        let (port, ip) = (fields.get_u16_le(), Ipv6Addr::from(fields.get_u128()));
+        let port = fields.get_u16_le();
+        let ip = Ipv6Addr::from(fields.get_u128());
         let addr = SocketAddr::new(ip.to_canonical(), port);
         (node, addr, fields.get_u8() == 1, fields.get_u64_le())
     })

@@ -51,7 +51,8 @@ pub(super) fn check_witness_log(store: &Store, conf: &Conf) -> Result<(), String
         limit => limit,
     };
     if free < needed {
-        let (needed, free) = (needed / MB, free / MB);
+        let needed = needed / MB;
+        let free = free / MB;
         return Err(format!(
             "a witness needs {needed} MB free for the log, and has {free} MB: \
              enlarge the disk, or set the same lower \"log limit\" on all nodes \
@@ -77,7 +78,8 @@ pub(super) fn check(
     let copy = file_data.saturating_add(space.metadata);
     let needed = copy.saturating_add(log + reserves::reserve(conf.reserve, disk.all));
     let Some(left) = free.checked_sub(needed) else {
-        let (needed, free) = (needed.div_ceil(MB), free / MB);
+        let needed = needed.div_ceil(MB);
+        let free = free / MB;
         return Err(format!(
             "{}: disk too small: needs {needed} MB, has {free} MB available: \
              enlarge it and join with the same token",
@@ -85,7 +87,8 @@ pub(super) fn check(
         ));
     };
     let lost = space.free.saturating_sub(left);
-    let (before, after) = (space.capacity, space.capacity.saturating_sub(lost));
+    let before = space.capacity;
+    let after = space.capacity.saturating_sub(lost);
     // A witness reports no capacity.
     Ok((!is_witness && lost > space.free / SHRINK_SHARE).then(|| {
         format!(

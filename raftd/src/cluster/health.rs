@@ -208,11 +208,15 @@ pub async fn run(consensus: Consensus, health: Arc<Health>, started: Instant) {
 /// unfit node transfers leadership and declines elections, provided that there is a leader and a
 /// healthy voter.  A node whose state digest differs from the majority's recomputes it once.
 async fn watch(consensus: &Consensus, health: &Health) {
-    let (raft, store, peers) = (&consensus.raft, &consensus.store, &consensus.peers);
+    let raft = &consensus.raft;
+    let store = &consensus.store;
+    let peers = &consensus.peers;
     let mut flush_lag = FlushLag::default();
-    let (mut unhealthy_at, mut transferred_at) = (None, None);
+    let mut unhealthy_at = None;
+    let mut transferred_at = None;
     let mut logged = Vec::new();
-    let (mut diverged_at, mut is_recomputed) = (None, false);
+    let mut diverged_at = None;
+    let mut is_recomputed = false;
     let mut last_leading = Instant::now();
     let mut latency = Latency::new(frame::traffic(), last_leading);
     loop {
@@ -222,15 +226,21 @@ async fn watch(consensus: &Consensus, health: &Health) {
         let is_rolled_back = peers.is_rolled_back();
         let lag = flush_lag.update(flushed, flushed_by_peers(consensus), now);
         let is_log_full = store.log().stats().stalled;
-        let cause = match flush_lag.is_slow(now) {
-            _ if is_rolled_back => Some(ROLLED_BACK),
-            _ if is_log_full => Some(NO_SPACE),
-            true => Some(SLOW_DISK),
+        let cause = if is_rolled_back {
+            Some(ROLLED_BACK)
+        } else if is_log_full {
+            Some(NO_SPACE)
+        } else if flush_lag.is_slow(now) {
+            Some(SLOW_DISK)
+        } else if store.alarm().is_some() {
             // A leader that cannot apply entries would block all reads.
-            false if store.alarm().is_some() => Some("disk: cannot apply committed entries"),
-            false if has_diverged => Some(DIVERGED),
-            false if store.is_witness() => Some(WITNESS),
-            false => has_disk_pressure(consensus).then_some(DISK_PRESSURE),
+            Some("disk: cannot apply committed entries")
+        } else if has_diverged {
+            Some(DIVERGED)
+        } else if store.is_witness() {
+            Some(WITNESS)
+        } else {
+            has_disk_pressure(consensus).then_some(DISK_PRESSURE)
         };
         *health.alarm.lock() = cause.filter(|cause| *cause != WITNESS);
         let is_delayed = store.queues().apply_delay() >= STALLED_AFTER;
@@ -269,9 +279,10 @@ async fn watch(consensus: &Consensus, health: &Health) {
         if declines && again && raft.is_leader() {
             transferred_at = Some(now);
             // An unhealthy data node would only transfer leadership back to the witness.
-            let to = match cause == Some(WITNESS) && !is_transferring {
-                true => Target::OnlyHealthy,
-                false => Target::Any,
+            let to = if cause == Some(WITNESS) && !is_transferring {
+                Target::OnlyHealthy
+            } else {
+                Target::Any
             };
             transfer_leadership(consensus, to).await;
         } else if is_stalled && again && raft.is_leader() && !store.is_witness() {
@@ -311,7 +322,8 @@ fn flushed_by_peers(consensus: &Consensus) -> u64 {
 /// no such voter, this node remains the leader, since it may still serve reads.
 async fn transfer_to_witness(consensus: &Consensus) {
     let metrics = consensus.metrics();
-    let (members, matched) = (metrics.membership_config, metrics.replication);
+    let members = metrics.membership_config;
+    let matched = metrics.replication;
     let matched = |id| Some((*matched.as_ref()?.get(&id)?)?.index);
     let peer = |id| Some((id, consensus.peers.view(id)?));
     let others = members.voter_ids().filter(|id| *id != consensus.id());
@@ -377,7 +389,8 @@ mod tests {
     /// The seconds in which a node with constantly high latency is reported as such.
     fn high_seconds(bytes_in_second: impl Fn(u64) -> u64) -> Vec<u64> {
         let start = Instant::now();
-        let (mut latency, mut traffic) = (Latency::new(0, start), 0);
+        let mut latency = Latency::new(0, start);
+        let mut traffic = 0;
         let is_high_latency = |second: &u64| {
             traffic += bytes_in_second(*second);
             latency.is_high_latency(true, traffic, start + Duration::from_secs(*second))
@@ -396,12 +409,15 @@ mod tests {
     /// Whether a disk is ever found slow in a minute with one entry per millisecond.  Each flush
     /// covers the entries that were committed when it began.
     fn is_found_slow(flush_ms_at: impl Fn(u64) -> u64) -> bool {
-        let (mut lag, start) = (FlushLag::default(), Instant::now());
-        let (mut flushed, mut began) = (0, 0);
+        let mut lag = FlushLag::default();
+        let start = Instant::now();
+        let mut flushed = 0;
+        let mut began = 0;
         let mut polls = (1..60_000).step_by(POLL_INTERVAL.as_millis() as usize);
         polls.any(|ms| {
             while began + flush_ms_at(began) <= ms {
-                (flushed, began) = (began, began + flush_ms_at(began));
+                flushed = began;
+                began = began + flush_ms_at(began);
             }
             let now = start + Duration::from_millis(ms);
             lag.update(flushed, ms, now);
@@ -422,7 +438,8 @@ mod tests {
 
     #[test]
     fn lag_counts_from_the_flush_by_peers() {
-        let (mut lag, start) = (FlushLag::default(), Instant::now());
+        let mut lag = FlushLag::default();
+        let start = Instant::now();
         let mut lag_ms = |flushed, by_peers, ms| {
             let now = start + Duration::from_millis(ms);
             lag.update(flushed, by_peers, now).as_millis()

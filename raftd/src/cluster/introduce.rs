@@ -117,7 +117,8 @@ fn has_leader(consensus: &Consensus) -> bool {
 /// Returns the stored chain, or else waits for one from a peer.  Asks only after it has applied its
 /// own admission: a replaced node must not reach a stale peer while it lacks its former log.
 async fn obtain_chain(consensus: &Consensus) -> Vec<Certificate> {
-    let (store, peers) = (&consensus.store, &consensus.peers);
+    let store = &consensus.store;
+    let peers = &consensus.peers;
     if let Some(stored) = stored_chain(consensus) {
         return stored;
     }

@@ -59,9 +59,10 @@ fn check_unused(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
         return Ok(());
     }
     // The command may be a repetition, or meant for another machine.
-    let advice = match conf.peers.is_empty() {
-        true => "check the machine with dfsctl status",
-        false => "dfsd.conf has cluster, node and peer statements",
+    let advice = if conf.peers.is_empty() {
+        "check the machine with dfsctl status"
+    } else {
+        "dfsd.conf has cluster, node and peer statements"
     };
     Err(format!(
         "this node is in cluster {} already: {advice}; \
@@ -72,7 +73,8 @@ fn check_unused(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
 
 /// Fails if this node is the only member of a cluster, and so has the only copy of its files.
 fn check_not_alone(consensus: &Consensus, conf: &Conf, token: &Token) -> Result<(), String> {
-    let (me, peers) = (&consensus.peers.me, &consensus.peers);
+    let me = &consensus.peers.me;
+    let peers = &consensus.peers;
     let has_peers = !peers.members().is_empty() || current_members(consensus).len() > 1;
     if me.node == NO_NODE_ID || has_peers || !conf.peers.is_empty() {
         return Ok(());
@@ -177,7 +179,8 @@ pub async fn admit(
     proof: [u8; 32],
     key: PublicKey,
 ) -> io::Result<()> {
-    let (mut reader, mut writer) = (conn.reader, conn.writer);
+    let mut reader = conn.reader;
+    let mut writer = conn.writer;
     reader.restrict();
     let frame = timeout(TIMEOUT, reader.read()).await?;
     let (id, request) = match frame? {
@@ -295,7 +298,8 @@ pub async fn join(
     let token = token.ok_or("not a token, or an incomplete one")?;
 
     if !conf.cluster.is_empty() && conf.cluster != token.cluster {
-        let (cluster, conf) = (token.cluster, &conf.cluster);
+        let cluster = token.cluster;
+        let conf = &conf.cluster;
         return Err(format!(
             "token: is of cluster {cluster}, dfsd.conf has {conf}"
         ));

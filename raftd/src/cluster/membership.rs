@@ -113,15 +113,19 @@ pub(super) async fn is_reachable_from(consensus: &Consensus, other: NodeId, node
 /// voters is up and needs no resync, and at least one of those stores file data.
 pub fn can_spare(consensus: &Consensus, node: NodeId) -> bool {
     let peers = &consensus.peers;
-    let (me, store) = (peers.me.node, &consensus.store);
+    let me = peers.me.node;
+    let store = &consensus.store;
     let is_complete = |id: &NodeId| match peers.view(*id) {
         _ if *id == me => !store.is_resyncing(),
         Some(p) => p.up && p.resync.is_none() && !p.needs_resync,
         None => false,
     };
-    let is_witness = |id: &NodeId| match *id == me {
-        true => store.is_witness(),
-        false => peers.view(*id).is_some_and(|p| p.is_witness),
+    let is_witness = |id: &NodeId| {
+        if *id == me {
+            store.is_witness()
+        } else {
+            peers.view(*id).is_some_and(|p| p.is_witness)
+        }
     };
     let members = consensus.metrics().membership_config;
     let others: BTreeSet<NodeId> = members.voter_ids().filter(|id| *id != node).collect();

@@ -139,7 +139,8 @@ async fn check_port(peers: &Peers, id: NodeId) -> Option<CtlProblem> {
 }
 
 async fn check_recorded(peers: &Peers, conf: &Conf) -> Option<CtlProblem> {
-    let (node, recorded) = (peers.me.node, peers.recorded_addr()?);
+    let node = peers.me.node;
+    let recorded = peers.recorded_addr()?;
     let command = |addr| address::advise(node, addr);
     match locate(peers, conf.listen, recorded).await {
         Some(Location::Elsewhere { addr, .. }) => {

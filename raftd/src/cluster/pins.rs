@@ -36,7 +36,8 @@ pub(super) async fn check(consensus: &Consensus) -> Result<(), String> {
     }
     let current = consensus.sync(TIMEOUT / 5).await;
     current.map_err(|e| e.to_string())?;
-    let (peers, known_peers) = (&consensus.peers, consensus.store.known_peers());
+    let peers = &consensus.peers;
+    let known_peers = consensus.store.known_peers();
     for (node, key, identity) in differing(consensus) {
         let corrected = block_in_place(|| match identity {
             Some(identity) => known_peers.pin_member(node, &identity),

@@ -49,7 +49,8 @@ const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
 /// Task: keeps a connection to each member and, on the leader, makes the Raft membership match the
 /// member table.  Without a live leader, asks the peers for the members' addresses.
 pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
-    let (mut logged, mut last_leader) = (String::new(), Instant::now());
+    let mut logged = String::new();
+    let mut last_leader = Instant::now();
     loop {
         tick(POLL_INTERVAL).await;
         keep_links(&consensus);
@@ -97,7 +98,8 @@ pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
 /// Asks every peer for the members and their addresses.  The leader may have joined while this node
 /// was down, or may have moved to an address that only another member knows.
 async fn refresh_members(consensus: &Consensus) {
-    let (peers, known_peers) = (&consensus.peers, consensus.store.known_peers());
+    let peers = &consensus.peers;
+    let known_peers = consensus.store.known_peers();
     for node in peers.nodes().into_keys() {
         let Ok(link) = peers.control(node) else {
             continue;
@@ -211,9 +213,10 @@ async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), 
 }
 
 async fn set_identity(consensus: &Consensus) -> Result<(), String> {
-    match lacks_identity(consensus) {
-        true => commit(consensus, new_identity().map_err(|e| e.to_string())?).await,
-        false => Ok(()),
+    if lacks_identity(consensus) {
+        commit(consensus, new_identity().map_err(|e| e.to_string())?).await
+    } else {
+        Ok(())
     }
 }
 
@@ -230,7 +233,8 @@ async fn commit_recovery(consensus: &Consensus, lost: &[(NodeId, StoreId)]) -> R
     // The delegations of the lost nodes may have prevented this so far.
     let identified = set_identity(consensus).await;
     // Until a checkpoint covers that entry, only the recovery marker lists the lost nodes.
-    let (store, mut checkpoints) = (&consensus.store, consensus.store.checkpoints());
+    let store = &consensus.store;
+    let mut checkpoints = consensus.store.checkpoints();
     let applied = store.visible_index();
     while checkpoints.borrow_and_update().index() < Some(applied) {
         store.trigger_checkpoint();
@@ -246,7 +250,8 @@ async fn commit_recovery(consensus: &Consensus, lost: &[(NodeId, StoreId)]) -> R
 /// lock lease has ended.  A leader that must lose its vote transfers leadership first.
 async fn converge(consensus: &Consensus, node: NodeId, role: MemberRole) -> Result<(), String> {
     let m = consensus.metrics();
-    let (is_voter, is_member) = (is_voter(&m, node), is_member(&m, node));
+    let is_voter = is_voter(&m, node);
+    let is_member = is_member(&m, node);
     match role {
         Leaving | Removed | Learner if is_voter => {
             if !can_spare(consensus, node) {
@@ -302,7 +307,8 @@ fn outdated_identities(
     my_addr: Option<SocketAddr>,
     table: &[(NodeId, Member)],
 ) -> Vec<(NodeId, Identity)> {
-    let (peers, known_peers) = (&consensus.peers, consensus.store.known_peers());
+    let peers = &consensus.peers;
+    let known_peers = consensus.store.known_peers();
     let members = consensus.metrics().membership_config;
     let nodes = peers.nodes();
     let update = |node: NodeId| {
@@ -311,13 +317,14 @@ fn outdated_identities(
             None if members.voter_ids().any(|id| id == node) => None,
             _ => return None,
         };
-        let (addr, store, key) = match node == peers.me.node {
-            true => (my_addr?, consensus.store.id(), peers.me.key()),
-            false => (
+        let (addr, store, key) = if node == peers.me.node {
+            (my_addr?, consensus.store.id(), peers.me.key())
+        } else {
+            (
                 nodes.get(&node)?.0,
                 known_peers.store_of(node)?,
                 known_peers.key_of(node)?,
-            ),
+            )
         };
         // Only `Op::ReplaceKey` changes the key of a data directory.
         let same_store = known.filter(|known| known.store == store.0);
@@ -334,7 +341,8 @@ fn outdated_identities(
 /// Opens and closes peer connections to match the Raft membership and any newer members.  Also
 /// records on disk which voters store file data: a node that loses its log needs one to rejoin.
 fn keep_links(consensus: &Consensus) {
-    let (peers, known_peers) = (&consensus.peers, consensus.store.known_peers());
+    let peers = &consensus.peers;
+    let known_peers = consensus.store.known_peers();
     let config = consensus.metrics().membership_config;
     let mut members: BTreeSet<NodeId> = config.nodes().map(|(id, _)| *id).collect();
     if !members.is_empty() {

@@ -40,7 +40,9 @@ pub const EXPELLED: &str = "removed from the cluster: not serving, see dfs-repai
 /// is the only member from its next start.  `cluster` must repeat the cluster's name.  Fails if the
 /// local copy is incomplete, if a majority is up, or if a live peer has a newer log.
 pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> Result<(), String> {
-    let (me, peers, store) = (&consensus.peers.me, &consensus.peers, &consensus.store);
+    let me = &consensus.peers.me;
+    let peers = &consensus.peers;
+    let store = &consensus.store;
     if me.node == NO_NODE_ID || cluster != me.cluster {
         return Err("not the name of this cluster".into());
     }
@@ -90,7 +92,8 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
 
 /// Fails if one of `nodes` is up and has a newer log.  Asks by pre-vote, which changes no state.
 async fn check_log_is_newest(consensus: &Consensus, nodes: &[NodeId]) -> Result<(), String> {
-    let (m, peers) = (consensus.metrics(), &consensus.peers);
+    let m = consensus.metrics();
+    let peers = &consensus.peers;
     let own = consensus.store.log().last().map(LogId::from);
     let vote = Vote {
         term: m.current_term + 1,
@@ -135,7 +138,8 @@ async fn check_log_is_newest(consensus: &Consensus, nodes: &[NodeId]) -> Result<
 /// Returns when a peer has reported this node's removal and that is recorded on disk; the caller
 /// must then restart raftd.  Never returns if the removal was recorded before the start.
 pub async fn wait_expelled(consensus: &Consensus) {
-    let (store, peers) = (&consensus.store, &consensus.peers);
+    let store = &consensus.store;
+    let peers = &consensus.peers;
     if store.is_expelled() {
         log_warnx!("{EXPELLED}");
         return std::future::pending().await;

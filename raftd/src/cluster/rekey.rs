@@ -39,7 +39,8 @@ const UNCOMMITTED: &str = "the new key is in use but not committed yet, so some 
 
 /// Serves dfsctl rekey, and waits until the new key is committed.  Calls must not overlap.
 pub async fn rekey(consensus: &Consensus, warnings: &mut Vec<String>) -> Result<(), String> {
-    let (peers, store) = (&consensus.peers, &consensus.store);
+    let peers = &consensus.peers;
+    let store = &consensus.store;
     if store.is_resyncing() || store.rejoin_id().is_some() {
         return Err(admin::IN_RESYNC.into());
     }
@@ -85,7 +86,8 @@ fn switch_key(consensus: &Consensus) -> io::Result<()> {
 
 /// The running members whose new keys the member table lacks, each with its old and its new key.
 pub(super) fn uncommitted(consensus: &Consensus) -> Vec<(NodeId, PublicKey, PublicKey)> {
-    let (store, mut found) = (&consensus.store, Vec::new());
+    let store = &consensus.store;
+    let mut found = Vec::new();
     for (node, member) in member_table(consensus) {
         let old = PublicKey(member.identity.key);
         let new = store.known_peers().replaced.current(old);
@@ -103,7 +105,8 @@ pub(super) async fn commit_new_keys(consensus: &Consensus) -> Result<(), String>
     let mut done = Ok(());
     for (node, old, new) in uncommitted(consensus) {
         if consensus.peers.answers_with(node, new).await {
-            let (old, new) = (old.0, new.0);
+            let old = old.0;
+            let new = new.0;
             let op = Op::ReplaceKey { old, new };
             done = commit(consensus, op).await.and(done);
         }

@@ -47,7 +47,8 @@ pub fn unfinished(consensus: &Consensus) -> Vec<(u64, Replacement)> {
 
 /// The peers that have reported the loss of their Raft log, each with its old data directory ID.
 pub fn lost_logs(consensus: &Consensus) -> Vec<(NodeId, u64)> {
-    let (peers, known_peers) = (&consensus.peers, consensus.store.known_peers());
+    let peers = &consensus.peers;
+    let known_peers = consensus.store.known_peers();
     let mut nodes = known_peers.awaiting_rejoin();
     // If the node is also up with its old store, the report came from a copy of its disk.
     nodes.retain(|node| peers.view(*node).is_some_and(|view| !view.up));
@@ -63,7 +64,8 @@ pub async fn advance(
     Replacement { node, step }: Replacement,
 ) -> Result<(), String> {
     let m = consensus.metrics();
-    let (is_voter, is_member) = (is_voter(&m, node), is_member(&m, node));
+    let is_voter = is_voter(&m, node);
+    let is_member = is_member(&m, node);
     let is_up = consensus.peers.view(node).is_some_and(|view| view.up);
     let member = member::get(&consensus.store.meta().read(), node);
     let role = member.ok().flatten().map(|member| member.role);

@@ -122,7 +122,8 @@ pub async fn create(
         return Err("token: cannot get random numbers".into());
     };
     let secret = (u128::from(high) << 64 | u128::from(low)).to_le_bytes();
-    let (token, mut until) = (sha256(&secret), now());
+    let token = sha256(&secret);
+    let mut until = now();
     until.sec = until.sec.saturating_add(LIFETIME);
     let op = Op::IssueToken {
         token,
@@ -146,7 +147,8 @@ pub async fn create(
 /// Serves dfsctl show tokens: the tokens of all nodes that can still be used, oldest first.
 pub async fn list(consensus: &Consensus) -> Result<Vec<CtlToken>, FsError> {
     consensus.sync(TIMEOUT).await?;
-    let (meta, now) = (consensus.store.meta().read(), now());
+    let meta = consensus.store.meta().read();
+    let now = now();
     let mut all = records::list(&meta).map_err(fs_error)?;
     all.retain(|(_, record)| !record.used && record.until >= now);
     all.sort_by_key(|(_, record)| (record.until.sec, record.until.nsec));

@@ -49,14 +49,19 @@ const WARN_AFTER: Duration = Duration::from_secs(5);
 /// Task: raises the cluster version to the lowest one of this release, and then ends.
 pub async fn raise_to_lowest(consensus: Consensus) {
     let is_raised = || consensus.peers.me.may_propose();
-    let (mut blocked_since, mut warned_of, mut has_proposed) = (None, None, false);
+    let mut blocked_since = None;
+    let mut warned_of = None;
+    let mut has_proposed = false;
     while !is_raised() {
         let mut pause = POLL_INTERVAL;
         // The log may have the version already, and members that this node does not know yet.
         if consensus.sync(TIMEOUT).await.is_ok() && !is_raised() {
             match find_outdated(&consensus).await {
                 Ok(None) => match propose(&consensus).await {
-                    Ok(()) => (pause, has_proposed) = (RESEND_AFTER, true),
+                    Ok(()) => {
+                        pause = RESEND_AFTER;
+                        has_proposed = true;
+                    }
                     Err(e) => log_debug!("cluster version: {e}"),
                 },
                 Ok(Some(node)) => {
@@ -83,7 +88,8 @@ pub async fn raise_to_lowest(consensus: Consensus) {
 /// it.  It may be too old for this release, but not for the previous one.  That checks versions
 /// only in the handshake, so it would keep sending entries that the member applies by older rules.
 async fn find_outdated(consensus: &Consensus) -> io::Result<Option<NodeId>> {
-    let (peers, config) = (&consensus.peers, consensus.metrics().membership_config);
+    let peers = &consensus.peers;
+    let config = consensus.metrics().membership_config;
     let mut others: Vec<NodeId> = config.nodes().map(|(id, _)| *id).collect();
     others.retain(|node| *node != consensus.id());
     let mut queries = Vec::new();
@@ -124,9 +130,10 @@ async fn propose(consensus: &Consensus) -> io::Result<()> {
         let link = consensus.peers.entries(leader)?;
         return timeout(RESEND_AFTER, link.send(PeerMsg::Propose(batch))).await?;
     }
-    match submit(&consensus.raft, &consensus.leases, me, batch).await {
-        true => Ok(()),
-        false => Err(io::Error::other("no leader")),
+    if submit(&consensus.raft, &consensus.leases, me, batch).await {
+        Ok(())
+    } else {
+        Err(io::Error::other("no leader"))
     }
 }
 
@@ -145,7 +152,8 @@ pub(super) fn lacks_identity(consensus: &Consensus) -> bool {
 /// The highest protocol version that all members support.  None unless that is above the lowest
 /// version that this node accepts, and all of them are connected.
 pub(super) fn next_cluster_version(consensus: &Consensus) -> Option<u16> {
-    let (peers, members) = (&consensus.peers, consensus.metrics().membership_config);
+    let peers = &consensus.peers;
+    let members = consensus.metrics().membership_config;
     // A node that has just stopped may come back with a different version.
     let is_connected = |node| peers.control(node).is_ok_and(|link| link.check().is_ok());
     let version_of = |node: NodeId| match peers.view(node) {

@@ -69,7 +69,8 @@ impl From<Statvfs> for Disk {
     #[allow(clippy::unnecessary_cast)]
     fn from(st: Statvfs) -> Disk {
         let bytes = |blocks| (blocks as u64).saturating_mul(st.fragment_size() as u64);
-        let (inodes, free) = (st.files() as u64, st.files_available() as u64);
+        let inodes = st.files() as u64;
+        let free = st.files_available() as u64;
         Disk {
             free: bytes(st.blocks_available()),
             all: bytes(st.blocks()),
@@ -143,7 +144,8 @@ pub fn read_full(file: &File, buf: &mut [u8], offset: u64, unit: usize) -> io::R
 /// Zeroes a range where holes cannot be punched.  It skips zeros, so existing holes remain.
 pub fn write_zeros(file: &File, offset: u64, len: u64) -> io::Result<()> {
     let end = offset.saturating_add(len).min(file.metadata()?.len());
-    let (mut buf, zeros) = (vec![0; ZERO_STEP], vec![0; ZERO_STEP]);
+    let mut buf = vec![0; ZERO_STEP];
+    let zeros = vec![0; ZERO_STEP];
     let mut at = offset;
     while at < end {
         let want = (end - at).min(ZERO_STEP as u64) as usize;
@@ -151,7 +153,8 @@ pub fn write_zeros(file: &File, offset: u64, len: u64) -> io::Result<()> {
         if got == 0 {
             break;
         }
-        let (old, new) = (buf.get(..got), zeros.get(..got).unwrap_or(&[]));
+        let old = buf.get(..got);
+        let new = zeros.get(..got).unwrap_or(&[]);
         if old != Some(new) {
             file.write_all_at(new, at)?;
         }

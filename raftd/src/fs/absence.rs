@@ -72,9 +72,10 @@ pub(super) fn possible_holders(
 }
 
 pub(super) fn end(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<()> {
-    match inodes(tx, session)?.is_empty() {
-        true => Ok(()),
-        false => tx.delete(&key(ABSENT, session.0)),
+    if inodes(tx, session)?.is_empty() {
+        Ok(())
+    } else {
+        tx.delete(&key(ABSENT, session.0))
     }
 }
 

@@ -34,7 +34,8 @@ pub fn init(tx: &mut WriteView<'_>) -> MetaResult<()> {
     if superblock::find(tx)?.is_some() {
         return Ok(());
     }
-    let (mode, contents) = (S_IFDIR | 0o755, directory(InodeNo::ROOT));
+    let mode = S_IFDIR | 0o755;
+    let contents = directory(InodeNo::ROOT);
     let root = Inode::new(mode, contents, Cred::default(), Time::default());
     inode::put(tx, InodeNo::ROOT, &root)?;
     let sup = Superblock {
@@ -112,14 +113,16 @@ fn admit_and_execute(
         Ok(session) => session,
         Err(verdict) => return Ok((verdict, Effects::default())),
     };
-    let (mut others, revoked) = match cmd.op.is_mutation() {
-        true => (delegation::all(tx)?, revoked::all(tx)?),
-        false => Default::default(),
+    let (mut others, revoked) = if cmd.op.is_mutation() {
+        (delegation::all(tx)?, revoked::all(tx)?)
+    } else {
+        Default::default()
     };
     let own = delegation::take(&mut others, origin.session);
-    let mut changed = match revoked.is_empty() {
-        true => InodeSet::default(),
-        false => InodeSet::modified(tx, &cmd.op)?,
+    let mut changed = if revoked.is_empty() {
+        InodeSet::default()
+    } else {
+        InodeSet::modified(tx, &cmd.op)?
     };
     // The session's delegation: one in force, or a revoked one that still covers the operation.
     let under = own.as_ref().or_else(|| {
@@ -207,7 +210,8 @@ fn execute(
     session: Option<SessionId>,
     options: ExecOptions,
 ) -> MetaResult<(Outcome, Effects)> {
-    let (sup, digest) = (superblock::load(tx)?, tx.digest());
+    let sup = superblock::load(tx)?;
+    let digest = tx.digest();
     let mut exec = Execution {
         tx,
         index,

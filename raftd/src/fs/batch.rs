@@ -135,7 +135,9 @@ impl Command {
                 time,
                 op,
             } => {
-                let (delegation, time, op) = (*delegation, *time, decode_op(op));
+                let delegation = *delegation;
+                let time = *time;
+                let op = decode_op(op);
                 Ok(vec![(Command { time, op, ..self }, Some(delegation))])
             }
             Op::Batch { delegation, .. } => {
@@ -188,7 +190,8 @@ pub fn ops(op: &Op) -> Vec<Op> {
 
 /// Turns the items of `entry` into commands, each with its sequence number and part of the payload.
 fn split(entry: &Command) -> io::Result<Vec<Command>> {
-    let (origin, payload) = (entry.origin, &entry.payload);
+    let origin = entry.origin;
+    let payload = &entry.payload;
     let mut bytes: Option<Bytes> = None;
     let step = |(i, (time, len, op)): (u64, BatchItem)| {
         let payload = match len {

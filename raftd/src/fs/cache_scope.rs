@@ -41,12 +41,14 @@ impl CacheScope {
     }
 
     pub fn access(ino: InodeNo) -> CacheScope {
-        let (names, access) = (InodeSet::default(), InodeSet::of([ino]));
+        let names = InodeSet::default();
+        let access = InodeSet::of([ino]);
         CacheScope { names, access }
     }
 
     pub fn both(inodes: InodeSet) -> CacheScope {
-        let (names, access) = (inodes.clone(), inodes);
+        let names = inodes.clone();
+        let access = inodes;
         CacheScope { names, access }
     }
 

@@ -45,9 +45,10 @@ pub(super) fn set_disk_pressure(
     active: bool,
 ) -> MetaResult<()> {
     let key = key(DISK_PRESSURE, node.0);
-    match active {
-        true => tx.put(&key, vec![1]),
-        false => tx.delete(&key)?,
+    if active {
+        tx.put(&key, vec![1]);
+    } else {
+        tx.delete(&key)?;
     }
     Ok(())
 }
@@ -76,7 +77,8 @@ pub fn counted(v: &View<'_>) -> MetaResult<Vec<(NodeId, Capacity)>> {
     let evicted: Vec<NodeId> = evicted.collect::<MetaResult<_>>()?;
     let all = v.load_range(&[], &[CAPACITY], NodeId, "capacity")?;
     let all: Vec<(NodeId, Capacity)> = all.collect::<MetaResult<_>>()?;
-    let (mut present, mut without_pressure) = (Vec::new(), Vec::new());
+    let mut present = Vec::new();
+    let mut without_pressure = Vec::new();
     for &(node, capacity) in all.iter().filter(|(node, _)| !evicted.contains(node)) {
         present.push((node, capacity));
         if !has_disk_pressure(v, node)? {

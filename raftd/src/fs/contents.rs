@@ -62,7 +62,8 @@ impl Execution<'_, '_> {
                 Contents::Inline(bytes) if end <= INLINE_MAX as u64 => {
                     let size = bytes.len().max(end as usize);
                     let bytes = self.resize_inline(&mut inode, size)?;
-                    let (at, new) = (offset as usize, payload.bytes().map_err(MetaError::Io)?);
+                    let at = offset as usize;
+                    let new = payload.bytes().map_err(MetaError::Io)?;
                     let target = bytes.get_mut(at..at + new.len());
                     let target = target.ok_or(MetaError::Corrupt("payload"))?;
                     target.copy_from_slice(&new);
@@ -138,7 +139,8 @@ impl Execution<'_, '_> {
         size: usize,
     ) -> OpResult<&'i mut Vec<u8>> {
         debug_assert!(size <= INLINE_MAX, "too large to stay inline");
-        let (old, new) = (inode.contents_blocks(), u64::from(size > 0));
+        let old = inode.contents_blocks();
+        let new = u64::from(size > 0);
         self.check_quota(inode.tree, new.saturating_sub(old), 0)?;
         self.charge(inode.tree, new as i64 - old as i64, 0)?;
         self.sup.inline_blocks = self.decrement(self.sup.inline_blocks + new, old);

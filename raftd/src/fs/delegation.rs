@@ -104,10 +104,12 @@ fn end(tx: &mut WriteView<'_>, session: SessionId, effects: &mut Effects) -> Met
     let Some(delegation) = take(&mut delegations, session) else {
         return Ok(());
     };
-    match delegations.is_empty() {
-        true if delegation.is_global() => tx.delete(GLOBAL_DELEGATION)?,
-        true => tx.delete(PARTIAL_DELEGATIONS)?,
-        false => tx.save(PARTIAL_DELEGATIONS, &delegations, "delegation")?,
+    if !delegations.is_empty() {
+        tx.save(PARTIAL_DELEGATIONS, &delegations, "delegation")?;
+    } else if delegation.is_global() {
+        tx.delete(GLOBAL_DELEGATION)?;
+    } else {
+        tx.delete(PARTIAL_DELEGATIONS)?;
     }
     effects.changes.push(Change::DelegationEnded(session));
     Ok(())

@@ -65,7 +65,8 @@ impl Execution<'_, '_> {
                 bytes,
                 inodes,
             } => {
-                let (bytes, inodes) = (*bytes, *inodes);
+                let bytes = *bytes;
+                let inodes = *inodes;
                 capacity::report(self.tx, *node, Capacity { bytes, inodes })?;
                 self.sup.capacity = capacity::minimum(self.tx)?;
                 Ok(Reply::Done)

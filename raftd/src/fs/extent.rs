@@ -264,19 +264,22 @@ pub(super) fn search<'v>(
         let (extent, value) = item?;
         let base = extent.saturating_mul(EXTENT_BLOCKS);
         let skipped = from.saturating_sub(base).min(EXTENT_BLOCKS);
-        let wanted = match wants_hole {
-            true if base > next => break,
-            true => Bitmap::from_range(skipped..EXTENT_BLOCKS).without(Bitmap::decode(value)?),
-            false => Bitmap::decode(value)?.without(Bitmap::from_range(0..skipped)),
+        let wanted = if !wants_hole {
+            Bitmap::decode(value)?.without(Bitmap::from_range(0..skipped))
+        } else if base > next {
+            break;
+        } else {
+            Bitmap::from_range(skipped..EXTENT_BLOCKS).without(Bitmap::decode(value)?)
         };
         if let Some(bit) = wanted.first() {
             return Ok(SearchResult::Found(base.saturating_add(bit)));
         }
         next = base.saturating_add(EXTENT_BLOCKS);
     }
-    match wants_hole {
-        true => Ok(SearchResult::Found(next)),
-        false => Ok(SearchResult::NotFound),
+    if wants_hole {
+        Ok(SearchResult::Found(next))
+    } else {
+        Ok(SearchResult::NotFound)
     }
 }
 

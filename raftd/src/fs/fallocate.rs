@@ -71,9 +71,10 @@ impl Execution<'_, '_> {
             self.sup.check_blocks(least)?;
             self.check_quota(inode.tree, least, 0)?;
         }
-        let end = match trim::is_enabled(self.tx)? {
-            true => stop(what),
-            false => end,
+        let end = if trim::is_enabled(self.tx)? {
+            stop(what)
+        } else {
+            end
         };
         let bytes = what.offset..end;
         let old = inode.size();
@@ -114,9 +115,10 @@ impl Execution<'_, '_> {
         let Contents::Backing { size, blocks } = &mut inode.contents else {
             return Err(MetaError::Corrupt("inode").into());
         };
-        let last = match bytes.end >= *size {
-            true => bytes.end.div_ceil(BLOCK),
-            false => bytes.end / BLOCK,
+        let last = if bytes.end >= *size {
+            bytes.end.div_ceil(BLOCK)
+        } else {
+            bytes.end / BLOCK
         };
         let first = bytes.start.div_ceil(BLOCK);
         let tail = find_data(self.tx, ino, first.max(size.div_ceil(BLOCK)), trim::STEP)?;
@@ -144,7 +146,8 @@ impl Execution<'_, '_> {
                 }
                 _ => return Ok(()),
             };
-            let (offset, len) = (start * BLOCK, (from - start) * BLOCK);
+            let offset = start * BLOCK;
+            let len = (from - start) * BLOCK;
             ops.push(DataOp::Reserve {
                 ino,
                 offset,
@@ -197,7 +200,8 @@ impl Execution<'_, '_> {
     }
 
     fn zero(&mut self, ino: InodeNo, bytes: Range<u64>) {
-        let (offset, len) = (bytes.start, bytes.end - bytes.start);
+        let offset = bytes.start;
+        let len = bytes.end - bytes.start;
         self.effects.data.push(DataOp::Zero { ino, offset, len });
     }
 }

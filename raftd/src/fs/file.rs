@@ -64,7 +64,8 @@ pub(super) enum State {
 
 impl FileRecord {
     pub(super) fn owned_by(ino: InodeNo) -> FileRecord {
-        let (state, former) = (State::Owned(ino), Vec::new());
+        let state = State::Owned(ino);
+        let former = Vec::new();
         FileRecord { state, former }
     }
 
@@ -90,9 +91,10 @@ pub(super) fn put_record(
     file: FileNo,
     record: &FileRecord,
 ) -> MetaResult<()> {
-    match record.state == State::Removed && record.former.is_empty() {
-        true => tx.delete(&key(FILE, file.0)),
-        false => tx.save(&key(FILE, file.0), record, "file"),
+    if record.state == State::Removed && record.former.is_empty() {
+        tx.delete(&key(FILE, file.0))
+    } else {
+        tx.save(&key(FILE, file.0), record, "file")
     }
 }
 
@@ -203,7 +205,9 @@ pub fn list(v: &View<'_>, from: FileNo, limit: usize) -> MetaResult<Page> {
         let (file, _): (_, FileRecord) = item?;
         numbers.insert(file, None);
     }
-    let (mut files, mut others, mut next) = (Vec::new(), 0, None);
+    let mut files = Vec::new();
+    let mut others = 0;
+    let mut next = None;
     for (file, inode) in numbers.into_iter().take(limit) {
         next = Some(InodeNo(file.0 + 1));
         match inode {

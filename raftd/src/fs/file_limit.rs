@@ -68,9 +68,10 @@ pub(super) fn set(tx: &mut WriteView<'_>, node: NodeId, limit: Option<i64>) -> M
     let mut limits = load(tx)?;
     let old = limits.nodes.remove(&node);
     limits.nodes.extend(limit.map(|limit| (node, limit)));
-    match old == limit {
-        true => Ok(()),
-        false => tx.save(FILE_LIMITS, &limits, "file limits"),
+    if old == limit {
+        Ok(())
+    } else {
+        tx.save(FILE_LIMITS, &limits, "file limits")
     }
 }
 

@@ -81,9 +81,10 @@ fn for_each(
 
 /// Commits the changes if they take too much memory.
 fn flush(meta: &Meta) -> MetaResult<()> {
-    match meta.overlay_bytes() > OVERLAY_MAX && meta.freeze() {
-        true => meta.commit_frozen(),
-        false => Ok(()),
+    if meta.overlay_bytes() > OVERLAY_MAX && meta.freeze() {
+        meta.commit_frozen()
+    } else {
+        Ok(())
     }
 }
 
@@ -112,9 +113,10 @@ fn execute(
 /// Stores a corrected inode without changing what snapshots see.
 fn put_inode(tx: &mut WriteView<'_>, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
     let has_snapshots = superblock::find(tx)?.is_some_and(|sup| sup.snapshots.newest.is_some());
-    match has_snapshots && !inode.is_hidden() {
-        true => execute(tx, |exec| exec.put_inode(ino, inode)).map(drop),
-        false => inode::put(tx, ino, inode),
+    if has_snapshots && !inode.is_hidden() {
+        execute(tx, |exec| exec.put_inode(ino, inode)).map(drop)
+    } else {
+        inode::put(tx, ino, inode)
     }
 }
 
@@ -160,7 +162,8 @@ pub fn import_stray(
     match key.first().copied().unwrap_or_default() {
         INODE => {
             let age = |inode: &Inode| (inode.data_version, inode.ctime.sec, inode.ctime.nsec);
-            let (ino, mut new) = (InodeNo(number(key, 1)?), Inode::decode(value)?);
+            let ino = InodeNo(number(key, 1)?);
+            let mut new = Inode::decode(value)?;
             if inode::get(tx, ino)?.is_some_and(|old| age(&old) >= age(&new)) {
                 return Ok(None);
             }
@@ -284,7 +287,8 @@ pub fn run(meta: &Meta, notes: &mut Notes, time: Time, last: InodeNo) -> MetaRes
     for_each(meta, &[QUOTA], |key, value| fsck.quota(key, value))?;
     let mut tx = meta.write();
     let mut sup = superblock::load(&tx)?;
-    (sup.next_ino, sup.capacity) = (sup.next_ino.max(InodeNo(fsck.last + 1)), None);
+    sup.next_ino = sup.next_ino.max(InodeNo(fsck.last + 1));
+    sup.capacity = None;
     superblock::save(&mut tx, &sup)?;
     let recount = Command {
         origin: None,
@@ -304,8 +308,10 @@ impl Fsck<'_> {
     /// Given the by-cookie record of a directory entry, restores a missing by-name record, or
     /// deletes the given record if the by-name record contradicts it.
     fn check_cookie_record(&mut self, key: &[u8], value: &[u8]) -> MetaResult<()> {
-        let (parent, cookie) = (InodeNo(number(key, 1)?), Cookie(number(key, 9)?));
-        let (entry, mut tx) = (decode_listed(value)?, self.meta.write());
+        let parent = InodeNo(number(key, 1)?);
+        let cookie = Cookie(number(key, 9)?);
+        let entry = decode_listed(value)?;
+        let mut tx = self.meta.write();
         match dirent::find(&tx, parent, entry.name)? {
             Some(found) if (found.cookie, found.ino) == (cookie, entry.ino) => Ok(()),
             Some(_) => tx.delete(key),
@@ -320,8 +326,10 @@ impl Fsck<'_> {
     /// name, its file is lost, or it is a directory's second name.  Otherwise counts it, and
     /// restores its by-cookie record or its directory inode if they are missing.
     fn name(&mut self, key: &[u8], value: &[u8]) -> MetaResult<()> {
-        let (parent, name) = (InodeNo(number(key, 1)?), key.get(9..).unwrap_or_default());
-        let (entry, mut tx): (NameRecord, _) = (decode(value, "dirent")?, self.meta.write());
+        let parent = InodeNo(number(key, 1)?);
+        let name = key.get(9..).unwrap_or_default();
+        let entry: NameRecord = decode(value, "dirent")?;
+        let mut tx = self.meta.write();
         self.last = self.last.max(entry.ino.0).max(parent.0);
         let by_cookie = key2(BY_COOKIE, parent.0, entry.cookie.0);
         let other = tx.get(&by_cookie)?.map(decode_listed).transpose()?;
@@ -355,9 +363,10 @@ impl Fsck<'_> {
         dir.last_cookie = dir.last_cookie.max(cookie.0);
         dir.entries += 1;
         dir.subdirs += u32::from(is_dir);
-        match is_dir {
-            true => self.dirs.entry(ino).or_default().name = Some((parent, name.to_vec(), cookie)),
-            false => *self.links.entry(ino).or_default() += 1,
+        if is_dir {
+            self.dirs.entry(ino).or_default().name = Some((parent, name.to_vec(), cookie));
+        } else {
+            *self.links.entry(ino).or_default() += 1;
         }
     }
 
@@ -385,7 +394,8 @@ impl Fsck<'_> {
             return Ok(());
         };
         let dir = self.dirs.entry(parent).or_default();
-        (dir.entries, dir.subdirs) = (dir.entries - 1, dir.subdirs - 1);
+        dir.entries = dir.entries - 1;
+        dir.subdirs = dir.subdirs - 1;
         let mut tx = self.meta.write();
         tx.delete(&name_key(parent, &name))?;
         tx.delete(&key2(BY_COOKIE, parent.0, cookie.0))
@@ -394,7 +404,9 @@ impl Fsck<'_> {
     /// Links nameless inodes into a new lost+found.  Deletes those with link count 0, and returns
     /// their backing files.
     fn adopt_unnamed(&mut self) -> MetaResult<Vec<InodeNo>> {
-        let (meta, mut unnamed, mut unlinked) = (self.meta, Vec::new(), Vec::new());
+        let meta = self.meta;
+        let mut unnamed = Vec::new();
+        let mut unlinked = Vec::new();
         for_each_inode(meta, |ino, inode| {
             if inode.is_hidden() {
                 return Ok(());
@@ -402,10 +414,12 @@ impl Fsck<'_> {
             self.last = self.last.max(ino.0);
             let dir = self.dirs.get(&ino);
             let is_named = self.links.contains_key(&ino) || dir.is_some_and(|d| d.name.is_some());
-            match inode.nlink == 0 && dir.is_none() {
-                _ if is_named || ino == InodeNo::ROOT => {}
-                true => unlinked.push(ino),
-                false => unnamed.push((ino, inode.mode, inode.is_dir())),
+            if !is_named && ino != InodeNo::ROOT {
+                if inode.nlink == 0 && dir.is_none() {
+                    unlinked.push(ino);
+                } else {
+                    unnamed.push((ino, inode.mode, inode.is_dir()));
+                }
             }
             Ok(())
         })?;
@@ -418,7 +432,8 @@ impl Fsck<'_> {
             return Ok(unlinked);
         }
         self.last = self.last.max(superblock::load(&tx)?.next_ino.0) + 1;
-        let (lost_found, mut name) = (InodeNo(self.last), b"lost+found".to_vec());
+        let lost_found = InodeNo(self.last);
+        let mut name = b"lost+found".to_vec();
         for n in 1.. {
             if dirent::find(&tx, InodeNo::ROOT, &name)?.is_none() {
                 break;
@@ -450,7 +465,8 @@ impl Fsck<'_> {
 
     /// Corrects the link, block, entry and extended attribute counts of an inode.
     fn count(&mut self, ino: InodeNo, old: Inode) -> MetaResult<()> {
-        let (mut new, mut tx) = (old.clone(), self.meta.write());
+        let mut new = old.clone();
+        let mut tx = self.meta.write();
         if !old.is_hidden() {
             new.nlink = self.links.get(&ino).copied().unwrap_or(1);
         }
@@ -461,7 +477,8 @@ impl Fsck<'_> {
                 if dir.entries + dir.removed < *entries {
                     self.note(ino, "some entries lost");
                 }
-                (new.nlink, new.contents) = (2 + dir.subdirs, dir.contents());
+                new.nlink = 2 + dir.subdirs;
+                new.contents = dir.contents();
             }
             _ => {}
         }
@@ -474,15 +491,17 @@ impl Fsck<'_> {
         if new.xattrs < old.xattrs {
             self.note(ino, "extended attributes or ACL lost");
         }
-        match new == old {
-            true => Ok(()),
-            false => put_inode(&mut tx, ino, &new),
+        if new == old {
+            Ok(())
+        } else {
+            put_inode(&mut tx, ino, &new)
         }
     }
 
     /// Deletes and reports a quota whose root directory is lost or not charged to it.
     fn quota(&mut self, key: &[u8], value: &[u8]) -> MetaResult<()> {
-        let (quota, mut tx): (Quota, _) = (decode(value, "quota")?, self.meta.write());
+        let quota: Quota = decode(value, "quota")?;
+        let mut tx = self.meta.write();
         let tree = TreeNo(number(key, 1)?);
         if inode::get(&tx, quota.root)?.is_some_and(|root| root.tree == tree) {
             return Ok(());

@@ -77,9 +77,10 @@ impl Execution<'_, '_> {
         }
         all.extend(cluster.map(|cluster| (dir, cluster)));
         all.drain(..all.len().saturating_sub(ORIGINS_MAX));
-        match all.is_empty() {
-            true => Ok(self.tx.delete(ORIGINS)?),
-            false => Ok(self.tx.save(ORIGINS, &all, "origins")?),
+        if all.is_empty() {
+            Ok(self.tx.delete(ORIGINS)?)
+        } else {
+            Ok(self.tx.save(ORIGINS, &all, "origins")?)
         }
     }
 }

@@ -140,7 +140,8 @@ mod tests {
         for (a, b) in (0..=255).flat_map(|a| (0..=255).map(move |b| (a, b))) {
             assert_eq!(of(a).covers(&of(b)), a & b == b);
             assert_eq!(of(a).intersects(&of(b)), a & b != 0);
-            let (mut both, mut rest) = (of(a), of(a));
+            let mut both = of(a);
+            let mut rest = of(a);
             both.add(&of(b));
             rest.subtract(&of(b));
             assert_eq!((both, rest), (of(a | b), of(a & !b)));

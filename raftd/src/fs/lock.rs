@@ -129,7 +129,9 @@ impl InodeLocks {
     }
 
     fn holds(&self, owner: LockOwner, range: LockRange) -> bool {
-        (self.held.iter()).any(|held| held.owner == owner && held.range.overlaps(&range))
+        self.held
+            .iter()
+            .any(|held| held.owner == owner && held.range.overlaps(&range))
     }
 
     /// Whether `lock` must wait, behind `earlier` requests.  A holder of the guard skips the queue.
@@ -243,7 +245,8 @@ pub fn holders(
     owner: LockOwner,
     request: &LockRequest,
 ) -> MetaResult<BTreeSet<NodeId>> {
-    let (wanted, mut nodes) = (request.lock(owner, 0), BTreeSet::new());
+    let wanted = request.lock(owner, 0);
+    let mut nodes = BTreeSet::new();
     for held in get(v, ino)?.held.iter().filter(|l| l.conflicts(&wanted)) {
         nodes.extend(session::session(v, held.owner.session)?.map(|session| session.node));
     }
@@ -294,7 +297,8 @@ fn is_deadlock(
         let prefix = keys(LOCK_WAITER, &[owner.session.0, owner.mount, owner.id]);
         for item in v.range(&[], &prefix)? {
             let (key, value) = item?;
-            let (ticket, ino) = (number(key, 25)?, InodeNo(number(value, 0)?));
+            let ticket = number(key, 25)?;
+            let ino = InodeNo(number(value, 0)?);
             // A mount gives up the guard of one database while it waits for that of another.
             if request.is_guard() && ino != file {
                 continue;
@@ -479,14 +483,16 @@ impl Execution<'_, '_> {
         if before == now {
             return Ok(());
         }
-        let (was, is) = (before.mounts(), now.mounts());
+        let was = before.mounts();
+        let is = now.mounts();
         for (session, mount) in was.difference(&is) {
             self.tx.delete(&mount_key(*session, *mount, ino))?;
         }
         for (session, mount) in is.difference(&was) {
             self.tx.put(&mount_key(*session, *mount, ino), vec![1]);
         }
-        let (was, is) = (before.waiting_keys(), now.waiting_keys());
+        let was = before.waiting_keys();
+        let is = now.waiting_keys();
         for key in was.difference(&is) {
             self.tx.delete(key)?;
         }

@@ -95,9 +95,10 @@ pub fn recoveries(v: &View<'_>) -> MetaResult<Vec<ForcedRecovery>> {
 fn next_id(members: &[(NodeId, Member)], min_id: NodeId) -> Result<NodeId, FsError> {
     let next = members.last().map_or(1, |(last, _)| last.0 + 1);
     let node = NodeId(next.max(min_id.0));
-    match NODE_RANGE.contains(&node.0) {
-        true => Ok(node),
-        false => Err(FsError::TooBig),
+    if NODE_RANGE.contains(&node.0) {
+        Ok(node)
+    } else {
+        Err(FsError::TooBig)
     }
 }
 
@@ -126,9 +127,10 @@ impl Execution<'_, '_> {
             let mut sessions = session::sessions(self.tx)?.into_iter();
             // A node that has opened a session knows its ID, so this request is from a clone of it.
             let has_session = sessions.any(|(_, session)| session.node == *node);
-            return match *known == (Member { identity, role }) && !has_session {
-                true => Ok(()),
-                false => Err(FsError::NotOwner.into()),
+            return if *known == (Member { identity, role }) && !has_session {
+                Ok(())
+            } else {
+                Err(FsError::NotOwner.into())
             };
         }
         if rekey::is_replaced(self.tx, &identity.key)? {

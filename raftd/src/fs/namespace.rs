@@ -157,10 +157,13 @@ impl Execution<'_, '_> {
         cred: Cred,
         session: SessionId,
     ) -> OpResult<Reply> {
-        let (dir, empty, time) = (self.dir(parent)?, Contents::Inline(Vec::new()), self.time);
+        let dir = self.dir(parent)?;
+        let empty = Contents::Inline(Vec::new());
+        let time = self.time;
         let mut inode = Inode::new(S_IFREG | mode & PERM, empty, cred, time);
         let is_linkable = true;
-        (inode.nlink, inode.birth) = (0, Some(Birth { time, is_linkable }));
+        inode.nlink = 0;
+        inode.birth = Some(Birth { time, is_linkable });
         let ino = self.allocate_in(parent, &dir, &mut inode, umask)?;
         self.hold_unnamed(ino, session)?;
         Ok(created(inode.attr(ino)))
@@ -201,7 +204,8 @@ impl Execution<'_, '_> {
     /// Stores a new inode under a new number, and charges it.  Fails if space or quota is lacking.
     pub(super) fn allocate_inode(&mut self, inode: &mut Inode) -> OpResult<InodeNo> {
         if cluster_version(self.tx)? >= BIRTH_SINCE {
-            let (time, is_linkable) = (self.time, false);
+            let time = self.time;
+            let is_linkable = false;
             inode.birth.get_or_insert(Birth { time, is_linkable });
             inode.generation = super::identity::generation(self.tx, time)?;
         }
@@ -295,9 +299,10 @@ impl Execution<'_, '_> {
     /// name.  At zero the inode becomes an orphan, which is kept while a node may have it open.
     pub(super) fn drop_link(&mut self, ino: InodeNo, mut inode: Inode) -> MetaResult<()> {
         let extra = inode.extra_records();
-        inode.nlink = match inode.is_dir() {
-            true => 0,
-            false => inode.nlink.saturating_sub(1),
+        inode.nlink = if inode.is_dir() {
+            0
+        } else {
+            inode.nlink.saturating_sub(1)
         };
         self.free_records(extra - inode.extra_records());
         inode.ctime = self.time;

@@ -106,9 +106,10 @@ impl Execution<'_, '_> {
             let inode = inode::get(self.tx, ino)?.ok_or(MetaError::Corrupt("orphan"))?;
             return self.free(ino, &inode);
         }
-        match sessions.len() == before {
-            true => Ok(()),
-            false => self.set_holders(ino, &sessions),
+        if sessions.len() == before {
+            Ok(())
+        } else {
+            self.set_holders(ino, &sessions)
         }
     }
 

@@ -80,9 +80,10 @@ impl Execution<'_, '_> {
 
     /// Saves the count of written blocks, unless no node limits it or this is only a prediction.
     pub(super) fn count_write(&mut self, limits: &OverwriteLimits) -> MetaResult<()> {
-        match limits.nodes.is_empty() || self.options.is_speculative {
-            true => Ok(()),
-            false => self.tx.save(OVERWRITE_LIMITS, limits, "overwrite limits"),
+        if limits.nodes.is_empty() || self.options.is_speculative {
+            Ok(())
+        } else {
+            self.tx.save(OVERWRITE_LIMITS, limits, "overwrite limits")
         }
     }
 }

@@ -45,7 +45,9 @@ pub fn of_directory(meta: &Meta, dir: InodeNo) -> Option<Vec<u8>> {
 /// if a file has a name outside the directories in `inodes`.
 pub fn with_ancestors(meta: &Meta, inodes: &BTreeSet<InodeNo>) -> BTreeSet<InodeNo> {
     let get = |ino| inode::get(&meta.read(), ino).ok().flatten();
-    let (mut dirs, mut files, mut links) = (Vec::new(), BTreeSet::new(), 0);
+    let mut dirs = Vec::new();
+    let mut files = BTreeSet::new();
+    let mut links = 0;
     for &ino in inodes {
         match get(ino).map(|inode| (inode.contents, inode.nlink)) {
             Some((Contents::Directory { .. }, _)) => dirs.push(ino),
@@ -113,7 +115,8 @@ impl<'a, F: FnMut()> Search<'a, F> {
     /// Builds the absolute path of `ino` upwards.  A file has one only if this search has already
     /// found its name: only a directory records its parent.
     pub fn path(&mut self, ino: InodeNo) -> Option<Vec<u8>> {
-        let (mut path, mut at) = (Vec::new(), ino);
+        let mut path = Vec::new();
+        let mut at = ino;
         for _ in 0..DEPTH_MAX {
             if at == InodeNo::ROOT {
                 return Some(if path.is_empty() { b"/".into() } else { path });
@@ -156,7 +159,8 @@ fn scan<'a>(
     let mut next = Some(prefix.to_vec());
     std::iter::from_fn(move || {
         let from = next.take()?;
-        let (reader, mut batch) = (meta.read(), Vec::new());
+        let reader = meta.read();
+        let mut batch = Vec::new();
         for (key, value) in reader.scan(&from, prefix).ok()?.take(BATCH).flatten() {
             // A damaged page can yield earlier keys, which would make the scan loop.
             if key >= from.as_slice() {

@@ -152,11 +152,15 @@ impl Execution<'_, '_> {
         if self.options.is_acknowledged && self.options.partial_holder.is_some() {
             return Ok(());
         }
-        let with = |more: u64, reserve| match more > 0 && self.options.keeps_reserve {
-            true => more.saturating_add(reserve),
-            false => more,
+        let with = |more: u64, reserve| {
+            if more > 0 && self.options.keeps_reserve {
+                more.saturating_add(reserve)
+            } else {
+                more
+            }
         };
-        let (blocks, inodes) = (with(blocks, RESERVE_BLOCKS), with(inodes, RESERVE_INODES));
+        let blocks = with(blocks, RESERVE_BLOCKS);
+        let inodes = with(inodes, RESERVE_INODES);
         let used = (self.sup.charged_blocks(), self.sup.used_inodes);
         self.sup.limit.check(used, blocks, inodes)?;
         if let Some(quota) = get(self.tx, tree)? {
@@ -226,7 +230,8 @@ impl Execution<'_, '_> {
         if list(self.tx)?.len() >= QUOTAS_MAX {
             return Err(FsError::NoSpace.into());
         }
-        let (tree, mut quota) = (TreeNo(self.index), Quota::default());
+        let tree = TreeNo(self.index);
+        let mut quota = Quota::default();
         quota.root = ino;
         quota.limit.set(bytes, inodes);
         put(self.tx, tree, &quota)?;
@@ -241,9 +246,10 @@ impl Execution<'_, '_> {
             return Ok(Reply::Done);
         }
         let inode = self.dir(ino)?;
-        match self.forget_quota(ino, &inode)? {
-            true => Ok(Reply::Done),
-            false => Err(FsError::NotFound.into()),
+        if self.forget_quota(ino, &inode)? {
+            Ok(Reply::Done)
+        } else {
+            Err(FsError::NotFound.into())
         }
     }
 
@@ -356,9 +362,10 @@ impl Execution<'_, '_> {
             }
             left = left.saturating_sub(1 + found.len());
         }
-        match pending_dirs(self.tx, tree, 1)?.is_empty() {
-            true => self.set_counting(tree, false),
-            false => Ok(()),
+        if pending_dirs(self.tx, tree, 1)?.is_empty() {
+            self.set_counting(tree, false)
+        } else {
+            Ok(())
         }
     }
 }

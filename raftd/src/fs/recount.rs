@@ -41,8 +41,11 @@ impl Execution<'_, '_> {
     /// consistent result, so with millions of inodes it stalls apply for seconds.
     pub(super) fn recount(&mut self) -> MetaResult<()> {
         let mut sup = self.sup;
-        (sup.used_inodes, sup.used_blocks, sup.inline_blocks) = (0, 0, 0);
-        (sup.extra_records, sup.extents) = (0, 0);
+        sup.used_inodes = 0;
+        sup.used_blocks = 0;
+        sup.inline_blocks = 0;
+        sup.extra_records = 0;
+        sup.extents = 0;
         let mut trees: BTreeMap<TreeNo, (u64, u64)> = BTreeMap::new();
         for item in self.tx.range(&[], &[INODE])? {
             let inode = Inode::decode(item?.1)?;
@@ -59,7 +62,8 @@ impl Execution<'_, '_> {
             sup.extra_records += inode.extra_records();
             if inode.tree != TreeNo::NONE {
                 let (blocks, inodes) = trees.entry(inode.tree).or_default();
-                (*blocks, *inodes) = (*blocks + inode.blocks(), *inodes + 1);
+                *blocks = *blocks + inode.blocks();
+                *inodes = *inodes + 1;
             }
         }
         for item in self.tx.range(&[], &[EXTENT])? {

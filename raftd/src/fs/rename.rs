@@ -116,8 +116,11 @@ impl Execution<'_, '_> {
             return Err(FsError::TooManyLinks.into());
         }
 
-        let (parent, new_parent, from) = (r.parent, r.new_parent, r.from);
-        let (name, new_name) = (r.name, r.new_name);
+        let parent = r.parent;
+        let new_parent = r.new_parent;
+        let from = r.from;
+        let name = r.name;
+        let new_name = r.new_name;
         match whiteout {
             Some(cred) => {
                 // This can fail for lack of space or quota, so it precedes all other writes.
@@ -152,8 +155,11 @@ impl Execution<'_, '_> {
     /// Completes a rename that swaps source and target.
     fn exchange(&mut self, mut r: Rename<'_>) -> OpResult<Reply> {
         let to = r.to.ok_or(MetaError::Corrupt("dirent"))?;
-        let (parent, new_parent, from) = (r.parent, r.new_parent, r.from);
-        let (mode, new_mode) = (r.get(from.ino)?.mode, r.get(to.ino)?.mode);
+        let parent = r.parent;
+        let new_parent = r.new_parent;
+        let from = r.from;
+        let mode = r.get(from.ino)?.mode;
+        let new_mode = r.get(to.ino)?.mode;
         let is_dir = mode & S_IFMT == S_IFDIR;
         let new_is_dir = new_mode & S_IFMT == S_IFDIR;
         if parent != new_parent && is_dir != new_is_dir {

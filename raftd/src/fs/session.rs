@@ -188,9 +188,10 @@ impl Execution<'_, '_> {
         for (id, session) in sessions(self.tx)? {
             if session.node == node {
                 self.retire(id)?;
-                match release_now {
-                    true => self.release_all(id)?,
-                    false => self.restart_reaping()?,
+                if release_now {
+                    self.release_all(id)?;
+                } else {
+                    self.restart_reaping()?;
                 }
             }
         }

@@ -127,9 +127,10 @@ fn check_owner(inode: &Inode, set: &SetAttr, cred: Cred) -> Result<(), FsError> 
 
 /// Fails unless `uid` is root or the inode's current owner.
 pub(super) fn must_own(inode: &Inode, uid: u32) -> Result<(), FsError> {
-    match uid == 0 || uid == inode.uid {
-        true => Ok(()),
-        false => Err(FsError::NotOwner),
+    if uid == 0 || uid == inode.uid {
+        Ok(())
+    } else {
+        Err(FsError::NotOwner)
     }
 }
 
@@ -137,8 +138,9 @@ pub(super) fn must_own(inode: &Inode, uid: u32) -> Result<(), FsError> {
 fn check_new_owner(inode: &Inode, set: &SetAttr, uid: u32) -> Result<(), FsError> {
     let at = |time| matches!(time, Some(SetTime::At(_)));
     let needs = set.mode.is_some() || set.uid.is_some() || set.gid.is_some();
-    match needs || at(set.atime) || at(set.mtime) {
-        true => must_own(inode, uid),
-        false => Ok(()),
+    if needs || at(set.atime) || at(set.mtime) {
+        must_own(inode, uid)
+    } else {
+        Ok(())
     }
 }

@@ -127,7 +127,8 @@ impl Execution<'_, '_> {
         for (token, mut record) in list(self.tx)? {
             if !record.used && issuer(self.tx, &token)? == Some(node) {
                 let mut note = note(self.tx, &token)?;
-                (record.used, note.revoked) = (true, true);
+                record.used = true;
+                note.revoked = true;
                 self.tx.save(&key(TOKEN, &token), &record, "token")?;
                 self.tx.save(&key(TOKEN_NOTE, &token), &note, "token")?;
             }

@@ -46,10 +46,12 @@ pub struct Place<'p> {
 
 /// Follows `path` as far as it leads through directories.
 pub fn locate<'p>(v: &View<'_>, path: &'p TreePath) -> MetaResult<Place<'p>> {
-    let (mut dir, mut names) = (InodeNo::ROOT, path.names().peekable());
+    let mut dir = InodeNo::ROOT;
+    let mut names = path.names().peekable();
     loop {
         let name = names.next().unwrap_or_default();
-        let (entry, is_last) = (dirent::find(v, dir, name)?, names.peek().is_none());
+        let entry = dirent::find(v, dir, name)?;
+        let is_last = names.peek().is_none();
         match entry {
             Some(entry) if entry.is_dir() && !is_last => dir = entry.ino,
             _ => {
@@ -112,7 +114,8 @@ impl Execution<'_, '_> {
         let dir = self.dir(locate(self.tx, path)?.dir)?;
         let empty = Contents::Inline(Vec::new());
         let mut inode = Inode::new(S_IFREG, empty, Cred::default(), self.time);
-        (inode.nlink, inode.tree) = (0, self.tree_of(&dir)?);
+        inode.nlink = 0;
+        inode.tree = self.tree_of(&dir)?;
         let ino = self.allocate_inode(&mut inode)?;
         self.hold_unnamed(ino, session)?;
         Ok(Reply::Attr(inode.attr(ino)))
@@ -146,7 +149,9 @@ impl Execution<'_, '_> {
                 Ok(_) => {}
                 Err(OpError::Fs(error)) => {
                     self.tx.rollback();
-                    (self.sup, self.effects, self.miscounted) = (sup, Default::default(), false);
+                    self.sup = sup;
+                    self.effects = Default::default();
+                    self.miscounted = false;
                     self.checksum_files = 0;
                     return Ok(Reply::Aborted(Abort::Step { number, error }));
                 }
@@ -182,10 +187,12 @@ impl Execution<'_, '_> {
                 self.remove(place.dir, place.name, is_dir, check)
             }
             Step::Rename { from, to, exchange } => {
-                let (from, to) = (target(self.tx, from)?, target(self.tx, to)?);
-                let how = match exchange {
-                    true => RenameHow::Exchange,
-                    false => RenameHow::Replace,
+                let from = target(self.tx, from)?;
+                let to = target(self.tx, to)?;
+                let how = if *exchange {
+                    RenameHow::Exchange
+                } else {
+                    RenameHow::Replace
                 };
                 self.rename((from.dir, from.name), (to.dir, to.name), how, check)
             }
@@ -194,8 +201,11 @@ impl Execution<'_, '_> {
 
     /// Links a staged file.  It takes the mode, owner and access ACL of a file that it replaces.
     fn put(&mut self, place: Place<'_>, staged: Version, access: &Access) -> OpResult<Reply> {
-        let (parent, name, ino) = (place.dir, place.name, staged.ino);
-        let (mut dir, mut inode) = (self.dir(parent)?, inode::load(self.tx, ino)?);
+        let parent = place.dir;
+        let name = place.name;
+        let ino = staged.ino;
+        let mut dir = self.dir(parent)?;
+        let mut inode = inode::load(self.tx, ino)?;
         // The client does not wait for its last writes, so this is where their failure is noticed.
         if inode.nlink > 0 || inode.kind() != S_IFREG || inode.data_version != staged.data_version {
             return Err(FsError::Stale.into());
@@ -215,7 +225,9 @@ impl Execution<'_, '_> {
         };
         match &old {
             Some((entry, old)) if old.kind() == S_IFREG => {
-                (inode.mode, inode.uid, inode.gid) = (old.mode, old.uid, old.gid);
+                inode.mode = old.mode;
+                inode.uid = old.uid;
+                inode.gid = old.gid;
                 // As after chown(2): another owner must not get the old file's privileges.
                 if access.uid.is_some() || access.gid.is_some() {
                     inode.mode &= !(S_ISUID | S_ISGID);

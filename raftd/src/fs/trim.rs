@@ -58,9 +58,10 @@ impl Execution<'_, '_> {
     /// Frees a file's blocks beyond `size`, within the budget; the rest is queued for `Op::Trim`.
     pub(super) fn free_beyond(&mut self, ino: InodeNo, size: u64) -> MetaResult<Freed> {
         let beyond = size.div_ceil(BLOCK)..u64::MAX;
-        let limit = match is_enabled(self.tx)? {
-            true => self.extent_budget,
-            false => usize::MAX,
+        let limit = if is_enabled(self.tx)? {
+            self.extent_budget
+        } else {
+            usize::MAX
         };
         let freed = extent::free(self.tx, ino, beyond, limit)?;
         self.extent_budget = self.extent_budget.saturating_sub(freed.visited);

@@ -69,9 +69,10 @@ fn cost(name: &[u8], value: &[u8]) -> u32 {
 
 /// The blocks that are charged for this many bytes of attributes; up to `INLINE_MAX` are free.
 fn blocks(bytes: u32) -> u64 {
-    match bytes as usize <= INLINE_MAX {
-        true => 0,
-        false => u64::from(bytes).div_ceil(BLOCK),
+    if bytes as usize <= INLINE_MAX {
+        0
+    } else {
+        u64::from(bytes).div_ceil(BLOCK)
     }
 }
 
@@ -170,7 +171,8 @@ impl Execution<'_, '_> {
                 return Err(FsError::NoSpace.into());
             }
         }
-        let (before, after) = (inode.xattr_blocks(), blocks(total));
+        let before = inode.xattr_blocks();
+        let after = blocks(total);
         let more = after.saturating_sub(before);
         self.check_quota(inode.tree, more, 0)?;
         self.sup.check_records(more)?;

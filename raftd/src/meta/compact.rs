@@ -82,9 +82,10 @@ fn gain_min() -> u64 {
 }
 
 fn is_mostly_empty(space: MapSpace, write_map: bool) -> bool {
-    let after = match write_map {
-        true => (2 * space.used()).next_multiple_of(Tunable::MapGrowthBytes.or(GROWTH_STEP) as u64),
-        false => space.used(),
+    let after = if write_map {
+        (2 * space.used()).next_multiple_of(Tunable::MapGrowthBytes.or(GROWTH_STEP) as u64)
+    } else {
+        space.used()
     };
     space.free > FREE_PER_USED * space.used() && space.stored + space.free >= after + gain_min()
 }
@@ -118,13 +119,15 @@ impl PartialCopy {
 
     /// Copies the next records with their stored checksums.  Returns false if none is left.
     fn extend(&mut self, old: &Lmdb) -> MetaResult<bool> {
-        let (source, new) = (old.env.read_txn()?, self.meta.lmdb());
+        let source = old.env.read_txn()?;
+        let new = self.meta.lmdb();
         let after = self.last.as_deref();
         let bounds = (
             after.map_or(Bound::Unbounded, Bound::Excluded),
             Bound::Unbounded,
         );
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut bytes = 0;
         let limit = gain_min() / STEP_SHARE;
         for record in old.db.range(&source, &bounds)? {
             let (key, stored) =
@@ -190,7 +193,8 @@ impl Meta {
         available: u64,
     ) -> MetaResult<CompactionStep> {
         state.error.take().map_or(Ok(()), Err)?;
-        let (old, space) = (self.lmdb(), self.space()?);
+        let old = self.lmdb();
+        let space = self.space()?;
         let (is_needed, copied) = match &state.copy {
             // New records may have taken the free pages.
             Some(copy) => (space.free > space.stored, copy.stored()?),
@@ -231,7 +235,8 @@ impl Meta {
             // The next start may find either file, so neither may take another checkpoint.
             fatal!(e, "checkpoint");
         }
-        (new.path, new.damaged) = (old.path.clone(), old.damaged.clone());
+        new.path = old.path.clone();
+        new.damaged = old.damaged.clone();
         let layers = self.layers.exclusive();
         self.export.end();
         *self.lmdb.write() = Arc::new(new);

@@ -53,7 +53,8 @@ pub enum MetaError {
 impl MetaError {
     /// The error of reading a record that a salvage could not copy.
     pub(super) fn lost(key: &[u8]) -> MetaError {
-        let (key, cause) = (key.to_vec(), None);
+        let key = key.to_vec();
+        let cause = None;
         MetaError::Damaged { key, cause }
     }
 

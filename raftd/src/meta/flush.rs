@@ -57,16 +57,18 @@ pub fn verify_wrapper<E: From<io::Error>>(
     sync: impl FnOnce() -> Result<(), E>,
 ) -> Result<(), E> {
     let has_run = Arc::new(AtomicBool::new(false));
-    let (flush, flag) = (flush.clone(), has_run.clone());
+    let flush = flush.clone();
+    let flag = has_run.clone();
     let observed: Flush = Arc::new(move || {
         flag.store(true, Ordering::Relaxed);
         flush()
     });
     durably(&observed, sync)?;
     let text = "commits would not be durable: link raftd with --wrap=msync";
-    match has_run.load(Ordering::Relaxed) {
-        true => Ok(()),
-        false => Err(io::Error::other(text).into()),
+    if has_run.load(Ordering::Relaxed) {
+        Ok(())
+    } else {
+        Err(io::Error::other(text).into())
     }
 }
 

@@ -40,9 +40,10 @@ impl Key {
         let flat = head.as_flattened_mut();
         let len = bytes.len().min(flat.len());
         flat[..len].copy_from_slice(&bytes[..len]);
-        let rest = match len == bytes.len() {
-            true => Tail::Short(len),
-            false => Tail::Long(bytes.into()),
+        let rest = if len == bytes.len() {
+            Tail::Short(len)
+        } else {
+            Tail::Long(bytes.into())
         };
         Key { head, rest }
     }

@@ -94,18 +94,20 @@ pub(super) struct Lmdb {
 impl Lmdb {
     /// Opens or creates the database file.  A `write_map` (OpenBSD) starts small and is preallocated.
     pub fn open(path: &Path, map_size: usize, write_map: bool) -> MetaResult<Lmdb> {
-        let begin = match write_map {
-            true => preallocate(path, map_size.min(Tunable::MapGrowthBytes.or(GROWTH_STEP)))?,
-            false => map_size,
+        let begin = if write_map {
+            preallocate(path, map_size.min(Tunable::MapGrowthBytes.or(GROWTH_STEP)))?
+        } else {
+            map_size
         };
         let env = open_env(path, begin, write_map)?;
         let flush = flush::fsync(env.try_clone_inner_file()?);
         // The previous process may have been killed during a commit that is now visible but not
         // durable.  Sync it before the Raft log is purged up to it.
         let sync = || env.force_sync().map_err(MetaError::from);
-        match write_map {
-            true => flush::verify_wrapper(&flush, sync)?,
-            false => durably(&flush, sync)?,
+        if write_map {
+            flush::verify_wrapper(&flush, sync)?;
+        } else {
+            durably(&flush, sync)?;
         }
         // The file may be new, and POSIX does not promise that its sync covers its name.
         file::sync_dir(dir_of(path))?;
@@ -211,7 +213,8 @@ impl Lmdb {
         match verified_value(key, stored) {
             // Block checksums with an intact key are recomputed, so they raise no alarm.
             None if key.starts_with(BLOCK_CHECKSUMS) && is_key_intact(key, stored) => {
-                let (key, cause) = (key.to_vec(), None);
+                let key = key.to_vec();
+                let cause = None;
                 Err(MetaError::Damaged { key, cause })
             }
             None => Err(self.damaged(key, None)),
@@ -238,9 +241,10 @@ impl Lmdb {
             found => self.verify_neighbor(key, found)?,
         };
         let after = self.verify_neighbor(key, self.db.get_greater_than(txn, key))?;
-        match before.is_some_and(|k| k > key) || after.is_some_and(|k| k < key) {
-            true => Err(self.damaged(key, None)),
-            false => Ok(None),
+        if before.is_some_and(|k| k > key) || after.is_some_and(|k| k < key) {
+            Err(self.damaged(key, None))
+        } else {
+            Ok(None)
         }
     }
 
@@ -340,9 +344,10 @@ pub(super) fn open_env_read_only(dir: &Path) -> MetaResult<Env<WithoutTls>> {
 
 /// Fails if the header of an existing database has a corrupt page size or last page number.
 fn check_sizes(dir: &Path) -> MetaResult<()> {
-    match pages::Pages::open(dir)?.is_some_and(|pages| pages.has_bad_sizes()) {
-        true => Err(MetaError::Corrupt("database header")),
-        false => Ok(()),
+    if pages::Pages::open(dir)?.is_some_and(|pages| pages.has_bad_sizes()) {
+        Err(MetaError::Corrupt("database header"))
+    } else {
+        Ok(())
     }
 }
 
@@ -367,9 +372,10 @@ pub(super) fn put(
 
 /// Creates or extends a writable map's file.  Returns the size to map, which never shrinks.
 pub(super) fn preallocate(path: &Path, map_size: usize) -> MetaResult<usize> {
-    match path.exists() {
-        true => preallocate_to(path, map_size),
-        false => create_file(path, map_size, true).map(|()| map_size),
+    if path.exists() {
+        preallocate_to(path, map_size)
+    } else {
+        create_file(path, map_size, true).map(|()| map_size)
     }
 }
 

@@ -46,9 +46,12 @@ pub fn add_checksums(dir: &Path) -> MetaResult<()> {
     remove_copy(dir)?;
     // Open until the new name is durable, or a drive could free this inode before that.
     let _old = fs::File::open(dir.join(FILE));
-    let replaced = convert_to(dir, &copy).and_then(|is_converted| match is_converted {
-        true => Ok(fs::rename(&copy, dir.join(FILE))?),
-        false => Ok(()),
+    let replaced = convert_to(dir, &copy).and_then(|is_converted| {
+        if is_converted {
+            Ok(fs::rename(&copy, dir.join(FILE))?)
+        } else {
+            Ok(())
+        }
     });
     // Clean up after an error too, since the error may be a full disk.
     let removed = remove_copy(dir);
@@ -89,9 +92,10 @@ fn convert_to(dir: &Path, copy: &Path) -> MetaResult<bool> {
     let Some(found) = old.get(&txn, FORMAT_KEY)? else {
         // A converted database has only the name of RECORDS here.
         let names = u64::from(old.get(&txn, RECORDS.as_bytes())?.is_some());
-        return match old.len(&txn)? == names {
-            true => Ok(false),
-            false => Err(MetaError::Corrupt("format")),
+        return if old.len(&txn)? == names {
+            Ok(false)
+        } else {
+            Err(MetaError::Corrupt("format"))
         };
     };
     match decode_format(Some(found))? {
@@ -107,8 +111,11 @@ fn convert_to(dir: &Path, copy: &Path) -> MetaResult<bool> {
 
 /// Copies all records to `new` in batches, which adds their checksums, and saves their digest.
 fn copy_records(old: &RecordDb, txn: &RoTxn<'_>, new: &Meta) -> MetaResult<()> {
-    let (mut batch, mut bytes) = (Vec::new(), 0);
-    let (mut sum, mut previous, mut count) = (DigestSum::default(), None, 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
+    let mut sum = DigestSum::default();
+    let mut previous = None;
+    let mut count = 0;
     for record in old.iter(txn)? {
         let (key, value) = record?;
         // Order and count are the only redundancy that format 1 has.

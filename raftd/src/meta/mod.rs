@@ -214,9 +214,10 @@ impl Meta {
         // An export's long read transaction keeps LMDB from reusing pages, and growing aborts it.
         // Double the map, so that the next export is likely to finish.
         let least = Tunable::MapGrowthBytes.or(GROWTH_STEP);
-        let step = match self.export.is_active() {
-            true => size.max(least),
-            false => least,
+        let step = if self.export.is_active() {
+            size.max(least)
+        } else {
+            least
         };
         let wanted = size.saturating_add(step).min(self.lmdb().map_size);
         let larger = preallocate_to(&self.lmdb().path, wanted)?;
@@ -278,9 +279,10 @@ impl Meta {
         let pages = stat.branch_pages + stat.leaf_pages + stat.overflow_pages;
         let stored = page * pages as u64;
         let info = lmdb.env.info();
-        let file = match lmdb.write_map {
-            true => info.map_size as u64,
-            false => page * (info.last_page_number as u64 + 1),
+        let file = if lmdb.write_map {
+            info.map_size as u64
+        } else {
+            page * (info.last_page_number as u64 + 1)
         };
         Ok(MapSpace {
             stored,
@@ -428,9 +430,10 @@ impl Meta {
     /// Verifies LMDB's page headers and free list.  Must not run during an LMDB commit.
     pub fn verify_structure(&self) -> MetaResult<()> {
         let pages = pages::Pages::open(lmdb::dir_of(&self.lmdb().path))?;
-        match pages.is_some_and(|pages| pages.has_valid_structure()) {
-            true => Ok(()),
-            false => Err(MetaError::Corrupt("database structure")),
+        if pages.is_some_and(|pages| pages.has_valid_structure()) {
+            Ok(())
+        } else {
+            Err(MetaError::Corrupt("database structure"))
         }
     }
 

@@ -177,7 +177,8 @@ impl Pages {
             file => file?,
         };
         let len = file.metadata()?.len() as usize;
-        let (size, count) = (PAGE_SIZES[0], 0);
+        let size = PAGE_SIZES[0];
+        let count = 0;
         let mut pages = Pages { file, size, count };
         let word = |at| int(&pages.read(at, 4)?, 0, 4);
         let matches = |size: &usize| word(size + HEAD) == Some(MAGIC);
@@ -227,9 +228,10 @@ impl Pages {
             int(&page, COMMIT, W).filter(|_| int(&page, HEAD, 4) == Some(MAGIC))
         };
         let [first, second] = self.roots();
-        match commit(0)? < commit(1)? {
-            true => second,
-            false => first,
+        if commit(0)? < commit(1)? {
+            second
+        } else {
+            first
         }
     }
 
@@ -299,14 +301,16 @@ impl Pages {
             }
             return;
         }
-        let (mut used, mut is_intact) = (int(&page, W + 6, 2).unwrap_or(0), true);
+        let mut used = int(&page, W + 6, 2).unwrap_or(0);
+        let mut is_intact = true;
         for node in &nodes {
             let node = node.as_ref().filter(|node| keys.contains(&node.key));
             let node = node.filter(|node| node.key >= w.next.as_slice());
             let stored = node.and_then(|node| Some((node, self.stored(node)?)));
             let stored = stored.filter(|(node, stored)| is_key_intact(node.key, stored));
             let Some((node, stored)) = stored else {
-                (w.is_in_gap, is_intact) = (true, false);
+                w.is_in_gap = true;
+                is_intact = false;
                 continue;
             };
             used = used.saturating_add(node.footprint());

@@ -113,7 +113,8 @@ fn waiting_does_not_block_the_runtime() {
     let runtime = runtime.worker_threads(1).build().unwrap();
     let (tx, rx) = std::sync::mpsc::channel();
     let writer = meta.write();
-    let (reader, begun) = (meta.clone(), tx.clone());
+    let reader = meta.clone();
+    let begun = tx.clone();
     let waits = runtime.spawn(async move {
         begun.send("waits").unwrap();
         reader.read().get(b"a").unwrap().is_none()
@@ -180,9 +181,11 @@ fn export_and_import() {
     assert!(meta.begin_export(1).unwrap());
     assert!(!meta.begin_export(2).unwrap() && !meta.read_export(2, b"", |_, _| true).unwrap());
     let (_other, new) = create("import", MIB);
-    let (mut from, mut parts) = (Vec::new(), 0);
+    let mut from = Vec::new();
+    let mut parts = 0;
     loop {
-        let (mut records, mut next) = (Vec::new(), None);
+        let mut records = Vec::new();
+        let mut next = None;
         let is_open = meta.read_export(1, &from, |key, value| {
             if records.len() == 100 {
                 next = Some(key.to_vec());
@@ -387,7 +390,8 @@ fn corrupt_records_are_detected() {
 
     for round in 0..150u32 {
         let changed = round * 6;
-        let (key_of, its_text) = (key(changed), text(changed));
+        let key_of = key(changed);
+        let its_text = text(changed);
         let record = [&key_of[..], &checksums(&key_of, &its_text), &its_text].concat();
         let at = (round * 7) as usize % record.len();
         fs::write(&path, flip_bit(&good, &record, at, round % 8)).unwrap();
@@ -498,10 +502,12 @@ fn preallocated_map() {
 /// The contents of the file at each flush are what a power cut can leave.
 #[test]
 fn a_writable_map_is_flushed_data_first() {
-    let (dir, crashed) = (Dir::new("order"), Dir::new("order-crashed"));
+    let dir = Dir::new("order");
+    let crashed = Dir::new("order-crashed");
     let meta = Meta::open_as(&dir.0, MIB, true).unwrap();
     let images = Arc::new(Mutex::new(Vec::new()));
-    let (path, seen) = (meta.lmdb().path.clone(), images.clone());
+    let path = meta.lmdb().path.clone();
+    let seen = images.clone();
     Arc::get_mut(&mut meta.lmdb.write()).unwrap().flush = Arc::new(move || {
         seen.lock().push(fs::read(&path)?);
         Ok(())
@@ -717,17 +723,16 @@ fn corrupt_structure_is_found() {
     let (dir, meta) = create("free-list", 16 * MIB);
     (0..4).for_each(|seed| churn(&meta, seed, 20));
     let path = dir.0.join("data.mdb");
-    let (bytes, size) = (
-        fs::read(&path).unwrap(),
-        meta.lmdb().env.unnamed_database_stat().page_size as usize,
-    );
+    let bytes = fs::read(&path).unwrap();
+    let size = meta.lmdb().env.unnamed_database_stat().page_size as usize;
     let int = |at: usize| usize::from_ne_bytes(bytes[at..at + 8].try_into().unwrap());
     let header = if int(144) < int(size + 144) { size } else { 0 };
     let [free, names] = [80, 128].map(|root| size * int(header + root));
     let slot = u16::from_ne_bytes([bytes[free + 16], bytes[free + 17]]);
     let list = free + usize::from(slot) + 16;
     // Skip the count's low byte, in either byte order: a lower count only leaks pages.
-    let (count, numbers) = (list + 1..list + 7, list + 8..list + 8 + 8 * int(list));
+    let count = list + 1..list + 7;
+    let numbers = list + 8..list + 8 + 8 * int(list);
     assert!(!numbers.is_empty());
     let headers = [free, names].map(|page| (page..page + 8).chain(page + 10..page + 16));
     let file = File::options().write(true).open(&path).unwrap();

@@ -58,7 +58,8 @@ impl<'m> View<'m> {
 
     /// Returns the value from the newest layer that has the key.
     pub fn get(&self, key: &[u8]) -> MetaResult<Option<&[u8]>> {
-        let (layers, key) = (self.layers(), &Key::new(key));
+        let layers = self.layers();
+        let key = &Key::new(key);
         let speculative = self.speculative_op.map(|_| &layers.speculative.map);
         let in_memory = speculative
             .and_then(|map| Some(&map.get(key)?.0))
@@ -123,9 +124,10 @@ impl<'m> View<'m> {
         let layers = self.layers();
         let txn = self.txn()?;
         // LMDB rejects an empty key, even as a bound.
-        let lmdb = match from.is_empty() {
-            true => self.lmdb.db.range(txn, &(..)),
-            false => self.lmdb.db.range(txn, &bounds),
+        let lmdb = if from.is_empty() {
+            self.lmdb.db.range(txn, &(..))
+        } else {
+            self.lmdb.db.range(txn, &bounds)
         };
         let lmdb = LmdbScan {
             lmdb: &self.lmdb,

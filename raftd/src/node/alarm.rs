@@ -58,7 +58,8 @@ impl Node {
         let mut add = |severity, kind, text: Option<&str>, remedy: &str| {
             all.extend(text.map(|text| alarm(severity, kind, text, remedy)));
         };
-        let (corruption, disk_full) = (&see("Data corruption"), &see("Disk full"));
+        let corruption = &see("Data corruption");
+        let disk_full = &see("Disk full");
 
         let remedy = "free space on the disk, but not in the data directory, or repair it";
         add(Critical, STALLED, store.alarm().as_deref(), remedy);

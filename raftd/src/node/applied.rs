@@ -45,7 +45,8 @@ pub(super) fn apply_callback(
     applied: watch::Sender<u64>,
 ) -> Sink {
     Box::new(move |entry: Applied| {
-        let (index, peers) = (entry.index, &leases.peers);
+        let index = entry.index;
+        let peers = &leases.peers;
         debug_assert!(index >= *applied.borrow(), "the applied index went back");
         leases.raise_acked_index(index);
         for change in &entry.changes {

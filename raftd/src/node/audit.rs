@@ -63,9 +63,12 @@ impl Entry {
     /// An entry that logs nothing unless `req` is an administrative command.
     pub fn new(user: &User, req: &CtlReq, conf: &Conf) -> Entry {
         let audit = req.describe(Some(conf)).audit;
-        let subject = audit.map(|(name, arguments)| match arguments.is_empty() {
-            true => format!("{user}: {name}"),
-            false => format!("{user}: {name} {}", loggable(&arguments)),
+        let subject = audit.map(|(name, arguments)| {
+            if arguments.is_empty() {
+                format!("{user}: {name}")
+            } else {
+                format!("{user}: {name} {}", loggable(&arguments))
+            }
         });
         Entry { subject }
     }
@@ -117,9 +120,10 @@ fn loggable(text: &str) -> String {
     let mut hidden = String::new();
     for part in text.split_inclusive(|c: char| !c.is_ascii_hexdigit()) {
         let rest = part.trim_start_matches(|c: char| c.is_ascii_hexdigit());
-        match part.len() - rest.len() >= TOKEN_MIN {
-            true => hidden.extend(["[hidden]", rest]),
-            false => hidden += part,
+        if part.len() - rest.len() >= TOKEN_MIN {
+            hidden.extend(["[hidden]", rest]);
+        } else {
+            hidden += part;
         }
     }
     shorten(&escape(&hidden), TEXT_MAX)
@@ -131,7 +135,8 @@ mod tests {
 
     #[test]
     fn logged_text_is_one_short_line_without_tokens() {
-        let (token, checksum) = ("0a".repeat(45), "0a".repeat(32));
+        let token = "0a".repeat(45);
+        let checksum = "0a".repeat(32);
         let text = format!("{token}: /{checksum}\n{token}");
         assert_eq!(loggable(&text), format!("[hidden]: /{checksum}\\n[hidden]"));
         assert!(loggable(&"\u{1b}".repeat(5000)).len() <= TEXT_MAX);

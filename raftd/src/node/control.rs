@@ -101,7 +101,8 @@ impl Control {
 
     /// Task: accepts clients, and serves each in a task of its own.
     pub async fn serve(self, listener: UnixListener) {
-        let (mut root, mut others) = (ClientSlots::default(), ClientSlots::default());
+        let mut root = ClientSlots::default();
+        let mut others = ClientSlots::default();
         loop {
             match accept(&listener).await {
                 Ok((fd, uid)) => {
@@ -276,7 +277,9 @@ impl Control {
     /// Executes an action.  Those that raftd does not handle go to the parent process.
     async fn execute(&self, req: CtlReq, warnings: &mut Vec<String>) -> CtlRep {
         use CtlReq::*;
-        let (local, parent, conf) = (&self.local, &self.parent, &self.local.conf());
+        let local = &self.local;
+        let parent = &self.parent;
+        let conf = &self.local.conf();
         let consensus = &local.consensus;
         let result = match req {
             CancelLock(ticket) => {
@@ -309,10 +312,13 @@ impl Control {
             Transfer(Some(to)) if to != consensus.id() && !consensus.peers.knows(to) => {
                 CtlResult::NoSuchNode
             }
-            Transfer(to) => match transfer::request_transfer(&local.consensus, to).await {
-                true => CtlResult::Ok,
-                false => CtlResult::NoEligibleLeader,
-            },
+            Transfer(to) => {
+                if transfer::request_transfer(&local.consensus, to).await {
+                    CtlResult::Ok
+                } else {
+                    CtlResult::NoEligibleLeader
+                }
+            }
             Replace(node) => replace::replace(consensus, conf, node).await,
             SetQuota {
                 path,
@@ -377,7 +383,8 @@ impl Control {
         let _ = mounts.await_roots(&live).await;
         let mut reps = records(mounts.show(&live), CtlRep::Mount);
         for conf in &live {
-            let (is_known, root) = (mounts.knows_root(conf), mounts.last_root(conf));
+            let is_known = mounts.knows_root(conf);
+            let root = mounts.last_root(conf);
             if !is_known || root.is_some() {
                 reps.push(CtlRep::MountRoot(conf.id, root));
             }
@@ -460,7 +467,8 @@ impl Control {
             entry.finish_with(&busy);
             return client.send(vec![busy]).await;
         };
-        let (consensus, conf) = (&self.local.consensus, &self.local.conf());
+        let consensus = &self.local.consensus;
+        let conf = &self.local.conf();
         let mut warnings = Vec::new();
         let result = match req {
             CtlReq::Init { cluster, addr } => {
@@ -494,7 +502,8 @@ impl Control {
         client.send(names).await?;
         let (tx, mut records) = mpsc::channel(16);
         let mut work = JoinSet::new();
-        let (consensus, differences) = (&self.local.consensus, &self.local.differences);
+        let consensus = &self.local.consensus;
+        let differences = &self.local.differences;
         work.spawn(Verify::new(consensus.clone(), differences.clone(), tx).run());
         loop {
             let rep = tokio::select! {
@@ -577,9 +586,12 @@ impl CtlClient {
         for rep in &reps {
             self.imsgbuf.compose(rep, 0, None, &[])?;
         }
-        let write = || match self.imsgbuf.write()? {
-            true => Ok(()),
-            false => Err(io::ErrorKind::WouldBlock.into()),
+        let write = || {
+            if self.imsgbuf.write()? {
+                Ok(())
+            } else {
+                Err(io::ErrorKind::WouldBlock.into())
+            }
         };
         let written = self.socket.async_io(Interest::WRITABLE, write);
         let written = timeout(IDLE_TIMEOUT, written).await;

@@ -85,9 +85,10 @@ pub fn check_store(dir: &Path, conf: &Conf) {
 
 /// The cluster name and node ID that dfsd.conf prescribes.  It does only with `peer` statements.
 fn static_identity(conf: &Conf) -> (&str, NodeId) {
-    match conf.peers.is_empty() {
-        true => ("", NO_NODE_ID),
-        false => (conf.cluster.as_str(), conf.node),
+    if conf.peers.is_empty() {
+        ("", NO_NODE_ID)
+    } else {
+        (conf.cluster.as_str(), conf.node)
     }
 }
 
@@ -127,17 +128,19 @@ pub fn run(channel: ParentChannel, mut startup: Startup, store: Arc<Store>, opts
 /// Starts the node, serves the parent process and shuts down.  A node that was removed from the
 /// cluster (expelled) accepts no peers.
 async fn serve(channel: ParentChannel, startup: Startup, store: Arc<Store>, opts: &Options) {
-    let incarnation = store
-        .next_incarnation()
-        .unwrap_or_else(|e| match file::is_full(&e) {
-            true => exit::disk_full("runs"),
-            false => fatal!(e, "runs"),
-        });
+    let incarnation = store.next_incarnation().unwrap_or_else(|e| {
+        if file::is_full(&e) {
+            exit::disk_full("runs")
+        } else {
+            fatal!(e, "runs")
+        }
+    });
     let parent = Parent::new(channel).unwrap_or_else(|e| fatal!(e, "parent"));
     let checkpoint = Checkpoint::start(store.clone()).unwrap_or_else(|e| fatal!(e, "checkpoint"));
     let local =
         LocalNode::new(&startup.conf, store, startup.secret).unwrap_or_else(|e| fatal!(e, "key"));
-    let (journal, live) = (startup.journal, &startup.live_mounts);
+    let journal = startup.journal;
+    let live = &startup.live_mounts;
     let node = Node::start(startup.conf, local, incarnation, journal, live).await;
     let discovery = Discovery::start(&node.consensus.peers, node.conf(), startup.sources);
     let clients = Control::new(node.clone(), parent.clone(), discovery, opts.connections);

@@ -46,9 +46,10 @@ impl Node {
         if !self.is_in_service() {
             return Vec::new();
         }
-        let job = match is_root {
-            true => &self.checks.directories_for_root,
-            false => &self.checks.directories_for_others,
+        let job = if is_root {
+            &self.checks.directories_for_root
+        } else {
+            &self.checks.directories_for_others
         };
         let node = self.clone();
         let run = job.join(|done| {
@@ -63,7 +64,8 @@ impl Node {
     }
 
     fn check_directories(&self, is_root: bool) -> Vec<CtlProblem> {
-        let (meta, mounts) = (self.consensus.store.meta(), self.conf().mounts);
+        let meta = self.consensus.store.meta();
+        let mounts = self.conf().mounts;
         let found = [
             full_quotas(meta, &mounts),
             abandoned_imports(meta, &mounts, is_root),
@@ -79,7 +81,8 @@ impl Node {
 
 /// The fullest quotas come first.
 fn full_quotas(meta: &Meta, mounts: &[Mount]) -> MetaResult<Vec<CtlProblem>> {
-    let (mut full, mut problems) = (Vec::new(), Vec::new());
+    let mut full = Vec::new();
+    let mut problems = Vec::new();
     let quotas = quota::list(&meta.read())?;
     for quota in quotas {
         let shortages = free_space::quota_shortages(&quota).into_iter();
@@ -129,7 +132,8 @@ fn unfinished_restores(
     mounts: &[Mount],
     is_root: bool,
 ) -> MetaResult<Vec<CtlProblem>> {
-    let (v, mut problems) = (meta.read(), Vec::new());
+    let v = meta.read();
+    let mut problems = Vec::new();
     for snapshot in snapshot::list(&v)? {
         let holds = snapshot::holds(&v, snapshot.id)?.unwrap_or_default();
         let Some(to) = holds.restores.first() else {
@@ -149,9 +153,10 @@ fn unfinished_restores(
         } else {
             ("restore", format!("repeat or undo it, {release}"))
         };
-        let (to, remedy) = match is_root {
-            true => (shown(&to.0), remedy.as_str()),
-            false => ("a path".to_string(), ASK_ROOT),
+        let (to, remedy) = if is_root {
+            (shown(&to.0), remedy.as_str())
+        } else {
+            ("a path".to_string(), ASK_ROOT)
         };
         let text = format!("snapshot {name}: the {command} of {to} is unfinished");
         problems.push(CtlProblem::new(Warning, SNAPSHOT, text, remedy));

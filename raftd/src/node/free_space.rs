@@ -71,10 +71,12 @@ fn more_inodes(limit: u64, used: u64) -> String {
 /// as text, and the option of dfsctl quota that raises the limit.
 pub fn quota_shortages(quota: &quota::Quota) -> Vec<(u64, String, String)> {
     let QuotaLimit { bytes, inodes } = quota.limit;
-    let (used, mut found) = (quota.used_blocks.saturating_mul(BLOCK), Vec::new());
+    let used = quota.used_blocks.saturating_mul(BLOCK);
+    let mut found = Vec::new();
     let free = bytes.saturating_sub(used);
     if bytes != 0 && (severity(free, bytes).is_some() || refuses_writes(free, bytes)) {
-        let (left, option) = (free_bytes(free, bytes), more_bytes(bytes, used));
+        let left = free_bytes(free, bytes);
+        let option = more_bytes(bytes, used);
         found.push((percent(free, bytes), left, option));
     }
     let free = inodes.saturating_sub(quota.used_inodes);
@@ -109,9 +111,10 @@ pub fn inode_problem(disk: Disk) -> Option<CtlProblem> {
 }
 
 pub fn disk_problem(disk: CtlDisk) -> Option<CtlProblem> {
-    let severity = match disk.bytes_free < scaled(LOW_SPACE) {
-        true => Severity::Critical,
-        false => severity(disk.bytes_free, disk.bytes)?,
+    let severity = if disk.bytes_free < scaled(LOW_SPACE) {
+        Severity::Critical
+    } else {
+        severity(disk.bytes_free, disk.bytes)?
     };
     let text = format!("disk: {}", free_bytes(disk.bytes_free, disk.bytes));
     let remedy = format!(
@@ -124,7 +127,8 @@ pub fn disk_problem(disk: CtlDisk) -> Option<CtlProblem> {
 /// The problems of a file system that is running out of bytes or inodes.  Each belongs to the node
 /// whose disk sets the limit, even if that node is down, or else to the quota on the root.
 pub fn file_system_problems(v: &View<'_>) -> MetaResult<Vec<CtlProblem>> {
-    let (sup, fs) = (superblock::load(v)?, quota::statfs(v, InodeNo::ROOT)?);
+    let sup = superblock::load(v)?;
+    let fs = quota::statfs(v, InodeNo::ROOT)?;
     let is_quota = |limit: u64, used, free| limit != 0 && limit.saturating_sub(used) <= free;
     let problem = |severity, left: String, is_quota, option: String, part: fn(Capacity) -> u64| {
         if is_quota {

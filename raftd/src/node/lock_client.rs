@@ -32,8 +32,10 @@ impl Control {
         let Ok(_lock_slot) = self.lock_slots.clone().try_acquire_owned() else {
             return client.send(vec![refusal(FsError::NoLocks)]).await;
         };
-        let (node, claim) = (&self.local, None);
-        let (mut lock, mut next) = (LockClient { node, claim }, Some(first));
+        let node = &self.local;
+        let claim = None;
+        let mut lock = LockClient { node, claim };
+        let mut next = Some(first);
         while let Some(CtlReq::Lock(req)) = next {
             let reply = tokio::select! {
                 biased;
@@ -91,7 +93,8 @@ impl LockClient<'_> {
         pid: u32,
         wait: bool,
     ) -> Result<CtlRep, FsError> {
-        let (mounts, commands) = (&self.node.mounts, &self.node.mounts.commands);
+        let mounts = &self.node.mounts;
+        let commands = &self.node.mounts.commands;
         let mut recovered = mounts.recovered.clone();
         let is_ready = async { drop(recovered.wait_for(|is| *is).await) };
         timeout(SHOW_TIMEOUT, is_ready)

@@ -50,7 +50,9 @@ fn records(demand: Demand) -> u64 {
         demand.values.div_ceil(Kept::RECORD_BYTES),
         extents.div_ceil(EXTENTS_PER_RECORD),
         // Checksum files, with four bytes for each block.
-        (demand.files).min(demand.size / BLOCK / BLOCKS_WITHOUT_CHECKSUM_FILE),
+        demand
+            .files
+            .min(demand.size / BLOCK / BLOCKS_WITHOUT_CHECKSUM_FILE),
         blocks / (BLOCK / 4),
     ];
     parts.into_iter().fold(1, u64::saturating_add)
@@ -90,17 +92,20 @@ impl Node {
 
     /// The margin on this node's disk.  Only data blocks need free bytes, and so a measurement.
     pub(super) fn own_margin(&self, demand: Demand) -> Margin {
-        let (consensus, store) = (&self.consensus, &self.consensus.store);
+        let consensus = &self.consensus;
+        let store = &self.consensus.store;
         let mut margin = Margin::NONE;
         margin.records = records(demand);
         if demand.data > 0 {
             let members = consensus.peers.members();
-            let peak = match members.iter().all(|id| consensus.is_up(*id)) {
-                true => LOG_PEAK,
-                false => LOG_PEAK.max(self.log_limit.get(consensus)),
+            let peak = if members.iter().all(|id| consensus.is_up(*id)) {
+                LOG_PEAK
+            } else {
+                LOG_PEAK.max(self.log_limit.get(consensus))
             };
             let metadata = margin.records.saturating_mul(BLOCK);
-            let (log, reserve) = (store.log(), self.conf().reserve);
+            let log = store.log();
+            let reserve = self.conf().reserve;
             margin.log = log.growth(demand.data.saturating_add(metadata), peak);
             let disk = block_in_place(|| measure(store, reserve, log.unallocated()));
             margin.free = disk.map_or(margin.free, |disk| disk.free.bytes);

@@ -105,7 +105,8 @@ impl Node {
     }
 
     fn node_metrics(&self, out: &mut Exposition) {
-        let (m, store) = (self.consensus.metrics(), &self.consensus.store);
+        let m = self.consensus.metrics();
+        let store = &self.consensus.store;
         let staleness = self.mounts.dirty.staleness.get();
         out.gauge("dfsd_info", "The identity of this node.")
             .label("cluster", self.conf().cluster)
@@ -331,8 +332,10 @@ fn one_quota(out: &mut Exposition, quota: &quota::Quota, path: &str) {
         sample.label("inode", quota.root).set_known(value);
     };
     let limit = |n| (n != 0).then_some(n);
-    let (bytes, inodes) = (quota.used_blocks.saturating_mul(BLOCK), quota.used_inodes);
-    let (max_bytes, max_inodes) = (limit(quota.limit.bytes), limit(quota.limit.inodes));
+    let bytes = quota.used_blocks.saturating_mul(BLOCK);
+    let inodes = quota.used_inodes;
+    let max_bytes = limit(quota.limit.bytes);
+    let max_inodes = limit(quota.limit.inodes);
     add(
         "dfsd_quota_used_bytes",
         "Space used under a quota, for the file system and up to 1000 directories.",

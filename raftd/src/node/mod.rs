@@ -142,14 +142,16 @@ impl Node {
         self.dismiss_drops();
         self.mounts.slow_log.set_limit(conf.log_slow);
         let me = &self.consensus.peers.me;
-        (conf.cluster, conf.node) = (me.cluster.clone(), me.node);
+        conf.cluster = me.cluster.clone();
+        conf.node = me.node;
         if let Err(e) = self.consensus.store.check_conf(&conf) {
             let data = conf.data.display();
             let warning = format!("{data}: {e}: keeping the old log limit and reserve");
             log_warnx!("{warning}");
             *self.reload_warning.lock() = Some(warning);
             let old = self.conf();
-            (conf.log_limit, conf.reserve) = (old.log_limit, old.reserve);
+            conf.log_limit = old.log_limit;
+            conf.reserve = old.reserve;
         }
         self.conf.send_replace(conf);
         self.hooks.recheck();

@@ -42,7 +42,8 @@ const NOT_CURRENT: &str = "this node is not current: the names of nodes may be o
 impl Node {
     /// Task: keeps this node's name in the replicated state equal to the configured one.
     pub(super) async fn publish_name(self: Arc<Self>) {
-        let (consensus, node) = (&self.consensus, self.consensus.id());
+        let consensus = &self.consensus;
+        let node = self.consensus.id();
         let mut conf = self.conf.subscribe();
         while consensus.proposer.session().is_none() {
             tick(FIRST_INTERVAL).await;

@@ -37,7 +37,9 @@ const _: () = assert!(*VERSIONS.start() == OLD_VERSION);
 impl Node {
     /// A node that is no member knows only itself.
     pub(super) async fn show_cluster(&self) -> Vec<CtlRep> {
-        let (conf, me, is_member) = (self.conf(), self.consensus.id(), self.is_member());
+        let conf = self.conf();
+        let me = self.consensus.id();
+        let is_member = self.is_member();
         let mut peers = self.consensus.peers.members();
         peers.retain(|_| is_member);
         let ask = |id| async move { record(id, self.ask_overview(id).await) };

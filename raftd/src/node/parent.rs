@@ -61,7 +61,8 @@ pub struct Startup {
 fn receive_conf(partial: &mut Option<Conf>, msg: ParentToRaftd) -> Option<Conf> {
     match (msg, partial.as_mut()) {
         (ParentToRaftd::ReconfConf(mut conf), _) => {
-            (conf.peers, conf.mounts) = (Vec::new(), Vec::new());
+            conf.peers = Vec::new();
+            conf.mounts = Vec::new();
             *partial = Some(conf);
         }
         (ParentToRaftd::ReconfPeer(peer), Some(conf)) => conf.peers.push(peer),
@@ -99,9 +100,14 @@ fn take_fd(imsg: &mut Imsg<ParentToRaftd>) -> OwnedFd {
 /// IMSG_STARTUP.  A standby waits here.
 pub fn startup(channel: &mut ParentChannel) -> Startup {
     let mut partial = None;
-    let (mut conf, mut secret, mut listener, mut control) = (None, None, None, None);
-    let (mut sources, mut sockets) = (Vec::new(), Vec::new());
-    let (mut journal, mut live_mounts) = (None, Vec::new());
+    let mut conf = None;
+    let mut secret = None;
+    let mut listener = None;
+    let mut control = None;
+    let mut sources = Vec::new();
+    let mut sockets = Vec::new();
+    let mut journal = None;
+    let mut live_mounts = Vec::new();
     loop {
         let mut imsg = match channel.recv_blocking() {
             Ok(Some(imsg)) => imsg,

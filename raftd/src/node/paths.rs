@@ -122,7 +122,8 @@ impl PathQuery {
     }
 
     fn add(&self, paths: Paths) {
-        let (mut found, mut cache) = (self.found.lock(), self.finder.cache.lock());
+        let mut found = self.found.lock();
+        let mut cache = self.finder.cache.lock();
         if cache.len() + paths.len() > CACHED_MAX {
             (*cache).clone_from(&found);
         }

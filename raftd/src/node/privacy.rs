@@ -55,7 +55,8 @@ impl Node {
     pub(super) fn private_end(&self, path: &Path, uid: u32) -> Option<InodeNo> {
         let (root, path) = self.locate(path).ok().filter(|_| uid != 0)?;
         let v = self.consensus.store.meta().read();
-        let (mut dir, mut is_private) = (inode::getattr(&v, root).ok()?, false);
+        let mut dir = inode::getattr(&v, root).ok()?;
+        let mut is_private = false;
         for name in path.iter().filter(|name| *name != "/") {
             let has_acl = xattr::get(&v, dir.ino, ACL_ACCESS).is_ok();
             is_private |= dir.uid != uid && (dir.mode & 0o011 != 0o011 || has_acl);

@@ -112,10 +112,12 @@ impl Sample<'_> {
     }
 
     fn add_line(&mut self, suffix: &str, value: impl Display) {
-        let (name, labels) = (self.name, self.labels.join(","));
-        self.lines.push(match labels.is_empty() {
-            true => format!("{name}{suffix} {value}"),
-            false => format!("{name}{suffix}{{{labels}}} {value}"),
+        let name = self.name;
+        let labels = self.labels.join(",");
+        self.lines.push(if labels.is_empty() {
+            format!("{name}{suffix} {value}")
+        } else {
+            format!("{name}{suffix}{{{labels}}} {value}")
         });
     }
 }

@@ -36,7 +36,8 @@ impl Node {
     /// Task: ends once this node has recovered as a member.  The replay of the log can reveal that
     /// it has left, and it can still recover then, until the leader completes its removal.
     pub(super) async fn watch_prospect(self: Arc<Self>) {
-        let (store, peers) = (&self.consensus.store, &self.consensus.peers);
+        let store = &self.consensus.store;
+        let peers = &self.consensus.peers;
         let mut recovered = self.mounts.recovered.clone();
         while !*recovered.borrow_and_update() || !self.is_member() {
             self.mounts.set_prospect(if !self.is_member() {

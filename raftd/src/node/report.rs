@@ -101,23 +101,25 @@ struct Progress {
 impl Node {
     /// Reports on this node.  With `probe` that includes a write probe, and so costs a log entry.
     pub async fn report(self: &Arc<Self>, probe: bool) -> Inspection {
-        let timeout = match probe {
-            true => REPORT_TIMEOUT,
-            false => INSPECTION_TIMEOUT,
+        let timeout = if probe {
+            REPORT_TIMEOUT
+        } else {
+            INSPECTION_TIMEOUT
         };
         let deadline = Instant::now() + timeout;
         let node = self.clone();
         let inspection = self.checks.inspection.join(|done| {
             spawn_blocking(move || drop(done.send(Some(node.inspect()))));
         });
-        let (write, mounts, addresses, ()) = match probe {
-            true => tokio::join!(
+        let (write, mounts, addresses, ()) = if probe {
+            tokio::join!(
                 self.probe(deadline),
                 self.mount_problems(deadline),
                 self.wrong_addresses(),
                 self.consensus.peers.await_foreign_calls()
-            ),
-            false => (None, Vec::new(), Vec::new(), ()),
+            )
+        } else {
+            (None, Vec::new(), Vec::new(), ())
         };
         let mut found = inspection.wait(deadline).await.unwrap_or_else(|age| {
             let age = age.max(1);
@@ -171,7 +173,8 @@ impl Node {
             }
         });
         // Metadata that cannot be read raises an alarm.
-        let (mut file_system, mut snapshots) = (Vec::new(), None);
+        let mut file_system = Vec::new();
+        let mut snapshots = None;
         if self.is_in_service() {
             if self.mounts.refuses_changes() {
                 problems.push(mount_problems::fenced_node());
@@ -196,16 +199,20 @@ impl Node {
     fn lock_scopes(&self) -> impl Iterator<Item = CtlProblem> {
         let conf = self.conf();
         let live = conf.mounts.iter().filter(|mount| mount.snapshots.is_none());
-        let kinds = live.map(|mount| match mount.local_lock || !SENDS_LOCKS {
-            true => LOCAL_LOCKS,
-            false => CLUSTER_LOCKS,
+        let kinds = live.map(|mount| {
+            if mount.local_lock || !SENDS_LOCKS {
+                LOCAL_LOCKS
+            } else {
+                CLUSTER_LOCKS
+            }
         });
         let kinds = BTreeSet::from_iter(kinds).into_iter();
         kinds.map(|kind| CtlProblem::new(Notice, kind, "", ""))
     }
 
     fn lost_lookups(&self) -> Vec<CtlProblem> {
-        let (conf, lost) = (self.conf(), self.checks.lost_lookups.lock().clone());
+        let conf = self.conf();
+        let lost = self.checks.lost_lookups.lock().clone();
         let mounts = lost.into_iter().filter_map(|id| conf.mount(id));
         let problems = mounts.map(|mount| {
             let text = format!("mount {}: no lookup process", mount.point.display());
@@ -216,7 +223,8 @@ impl Node {
     }
 
     fn lost_mounts(&self) -> Vec<CtlProblem> {
-        let (conf, lost) = (self.conf(), self.checks.lost_mounts.lock().clone());
+        let conf = self.conf();
+        let lost = self.checks.lost_mounts.lock().clone();
         let mounts = lost.into_iter().filter_map(|id| conf.mount(id));
         let problems = mounts.map(|mount| {
             let point = mount.point.to_string_lossy();
@@ -245,9 +253,10 @@ impl Node {
     }
 
     async fn wrong_addresses(&self) -> Vec<CtlProblem> {
-        match self.is_in_service() {
-            true => own_address::problems(&self.consensus.peers, &self.conf()).await,
-            false => Vec::new(),
+        if self.is_in_service() {
+            own_address::problems(&self.consensus.peers, &self.conf()).await
+        } else {
+            Vec::new()
         }
     }
 
@@ -279,11 +288,13 @@ impl Node {
     }
 
     fn explain_late_probe(&self, before: &Progress, age: u64) -> CtlProblem {
-        let (consensus, now) = (&self.consensus, self.progress());
+        let consensus = &self.consensus;
+        let now = self.progress();
         let members = consensus.metrics().membership_config;
-        let has_leader = match consensus.raft.is_leader() {
-            true => !consensus.peers.lacks_quorum(members.get_joint_config()),
-            false => consensus.leases.since_leader_contact() < PROGRESS_TIME,
+        let has_leader = if consensus.raft.is_leader() {
+            !consensus.peers.lacks_quorum(members.get_joint_config())
+        } else {
+            consensus.leases.since_leader_contact() < PROGRESS_TIME
         };
         let stalled = |cause| {
             let text = format!("cannot write for {age} s: {cause}");

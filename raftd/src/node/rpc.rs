@@ -48,9 +48,10 @@ impl Handler for Arc<Node> {
     async fn serve_peer(self, conn: Accepted) -> io::Result<()> {
         let mut inbound = Inbound::new(self.consensus.clone(), conn);
         while let Some((id, msg)) = inbound.read().await? {
-            match must_refuse(&self.consensus.store, &msg) {
-                true => inbound.conn.reply(id, PeerMsg::Refused).await?,
-                false => route(&self, &mut inbound, id, msg).await?,
+            if must_refuse(&self.consensus.store, &msg) {
+                inbound.conn.reply(id, PeerMsg::Refused).await?;
+            } else {
+                route(&self, &mut inbound, id, msg).await?;
             }
         }
         Ok(())
@@ -83,7 +84,8 @@ async fn route(
     id: RequestId,
     msg: PeerMsg,
 ) -> io::Result<()> {
-    let (peers, peer) = (&node.consensus.peers, inbound.conn.peer);
+    let peers = &node.consensus.peers;
+    let peer = inbound.conn.peer;
     let may_renew = |peer| node.liveness.renew(peer);
     let reply = match msg {
         PeerMsg::Append(rpc) => return inbound.append(Some(id), rpc).await,
@@ -200,8 +202,10 @@ async fn route(
 
 /// Answers a request that may wait for the disk, a commit or another node.  None refuses it.
 async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<PeerMsg> {
-    let (consensus, delegations) = (&node.consensus, node.delegations());
-    let (peers, store) = (&consensus.peers, consensus.store.clone());
+    let consensus = &node.consensus;
+    let delegations = node.delegations();
+    let peers = &consensus.peers;
+    let store = consensus.store.clone();
     match msg {
         PeerMsg::SnapshotRequest { snapshot, from } => {
             let part = source::serve_metadata(consensus, peer, snapshot, from).await;

@@ -40,7 +40,8 @@ impl Node {
     /// The operation conflicts with all delegations, so it follows all that was acknowledged.
     pub(super) async fn take_snapshot(&self, name: String) -> Result<(), String> {
         self.prepare_snapshot_command().await?;
-        let (kind, pin) = (SnapshotKind::Named, None);
+        let kind = SnapshotKind::Named;
+        let pin = None;
         let op = Op::TakeSnapshot { name, kind, pin };
         let done = self.consensus.commit(op, QUOTA_TIMEOUT).await;
         done.map_err(|e| match e {
@@ -101,7 +102,8 @@ impl Node {
         schedule: Schedule,
         grace: Option<Grace>,
     ) -> Result<(), String> {
-        let (period, seconds) = (schedule.period, grace.and_then(Grace::seconds));
+        let period = schedule.period;
+        let seconds = grace.and_then(Grace::seconds);
         if !once(period).chain(seconds).all(|n| Period(n).is_valid()) {
             return Err(explain(FsError::Invalid));
         }
@@ -167,7 +169,8 @@ fn explain(error: FsError) -> String {
 
 /// The alarms about snapshots that are to be dropped, or were, for lack of space; with remedies.
 pub(super) fn shortage_alarms(v: &View<'_>) -> MetaResult<Vec<(String, &'static str)>> {
-    let (drops, mut alarms) = (snapshot::early_drops(v)?, Vec::new());
+    let drops = snapshot::early_drops(v)?;
+    let mut alarms = Vec::new();
     let subject = |name: &str, count: u64| match count {
         ..=1 => format!("snapshot {name}"),
         _ => format!("snapshot {name} and {} more", count - 1),

@@ -79,7 +79,8 @@ impl Node {
         let store = me.store.clone();
         let is_resyncing = store.is_resyncing();
         let peers = Peers::new(me, &conf.peers);
-        let (leases, liveness) = (Leases::new(peers.clone()), Arc::new(Liveness::default()));
+        let leases = Leases::new(peers.clone());
+        let liveness = Arc::new(Liveness::default());
         let subscriber = Arc::new(OnceLock::new());
         let checkpointed = store.checkpointed().index().unwrap_or(0);
         let committed = store.log().recovered().committed.map_or(0, |id| id.index);
@@ -134,9 +135,10 @@ impl Node {
             delegations.clone(),
             DirtyReads {
                 staleness: staleness.clone(),
-                committed: match is_resyncing {
-                    true => u64::MAX,
-                    false => committed.max(store.resync_upto()),
+                committed: if is_resyncing {
+                    u64::MAX
+                } else {
+                    committed.max(store.resync_upto())
                 },
                 uncertain: uncertain.unwrap_or_else(|e| fatal!(e, "log")),
             },
@@ -214,7 +216,8 @@ impl Node {
     /// Starts the maintenance tasks.  Repair and scrub need a complete local copy, so they do not
     /// run during a resync.
     fn start_tasks(self: &Arc<Self>, is_resyncing: bool) {
-        let (consensus, conf) = (|| self.consensus.clone(), || self.conf.subscribe());
+        let consensus = || self.consensus.clone();
+        let conf = || self.conf.subscribe();
         spawn(capacity::report_capacity(consensus(), conf()));
         let log_limit = self.log_limit.clone();
         spawn(compaction::advance_compaction_index(consensus(), log_limit));
@@ -262,13 +265,15 @@ impl Node {
     /// when the cluster has removed this node.  `abandon` first reports the changes that were
     /// acknowledged but not committed as possibly lost.
     pub fn watch_for_restart(self: &Arc<Self>, parent: &Arc<Parent>) {
-        let (node, to) = (self.clone(), parent.clone());
+        let node = self.clone();
+        let to = parent.clone();
         spawn(async move {
             resync::watch(&node.consensus, &node.resync_progress).await;
             node.mounts.abandon();
             to.send(&RaftdToParent::Restart);
         });
-        let (consensus, to) = (self.consensus.clone(), parent.clone());
+        let consensus = self.consensus.clone();
+        let to = parent.clone();
         spawn(async move {
             recover::wait_expelled(&consensus).await;
             to.send(&RaftdToParent::Restart);
@@ -281,9 +286,11 @@ impl Node {
     /// Ends raftd if openraft stops unexpectedly.  If a corrupt log was the cause, `quarantine_wal`
     /// sets it aside and restarts raftd instead.
     async fn watch_leader(self: Arc<Self>) {
-        let (mut metrics, me) = (self.consensus.raft.server_metrics(), self.consensus.id());
+        let mut metrics = self.consensus.raft.server_metrics();
+        let me = self.consensus.id();
         let mut stood_in = metrics.borrow_watched().vote.leader_id.term;
-        let (mut last, mut logged) = (None, None);
+        let mut last = None;
+        let mut logged = None;
         loop {
             let (leader, types::LeaderId { term, node_id }) = {
                 let m = metrics.borrow_watched();
@@ -300,9 +307,10 @@ impl Node {
                 if logged.replace((id, term)).is_some_and(|(was, _)| was != id) {
                     LEADER_CHANGES.add(1);
                 }
-                match id == me {
-                    true => log_info!("leader, term {term}"),
-                    false => log_info!("follower of {id}, term {term}"),
+                if id == me {
+                    log_info!("leader, term {term}");
+                } else {
+                    log_info!("follower of {id}, term {term}");
                 }
             }
             if metrics.changed().await.is_err() {
@@ -346,7 +354,8 @@ async fn start_raft(
 ) -> Raft {
     let config = config::checked(config::config(&conf.cluster));
     let config = config.unwrap_or_else(|e| fatal!(e, "raft"));
-    let (network, log) = (NetworkFactory { leases }, store.log().clone());
+    let network = NetworkFactory { leases };
+    let log = store.log().clone();
     let raft = Raft::new(conf.node, config, network, log, state_machine).await;
     let raft = raft.unwrap_or_else(|e| fatal!(e, "raft"));
     // All nodes listed in dfsd.conf write the same first entry, so they can start in any order.  A

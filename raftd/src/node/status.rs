@@ -48,12 +48,14 @@ impl Node {
     /// The first line of dfsctl status.  `current` says whether a read barrier succeeds now; `age`
     /// is the time since the last periodic one that did.
     pub async fn show_summary(&self) -> CtlSummary {
-        let (store, barrier) = (&self.consensus.store, &self.consensus.read_barrier);
+        let store = &self.consensus.store;
+        let barrier = &self.consensus.read_barrier;
         let is_current = barrier.wait(Instant::now() + SHOW_TIMEOUT).await.is_ok();
         let statfs = quota::statfs(&store.meta().read(), InodeNo::ROOT).unwrap_or_default();
         let m = self.consensus.metrics();
         let conf = self.conf();
-        let (applied, quorum) = (*self.mounts.applied.borrow(), *self.mounts.quorum.borrow());
+        let applied = *self.mounts.applied.borrow();
+        let quorum = *self.mounts.quorum.borrow();
         CtlSummary {
             cluster: conf.cluster,
             node: conf.node,
@@ -116,7 +118,8 @@ impl Node {
         addr: SocketAddr,
         descr: Option<String>,
     ) -> CtlPeer {
-        let (is_self, view) = (id == self.consensus.id(), self.consensus.peers.view(id));
+        let is_self = id == self.consensus.id();
+        let view = self.consensus.peers.view(id);
         let last = m.last_log_index.unwrap_or(0);
         let is_member = m.membership_config.nodes().any(|(node, _)| *node == id);
         let is_voter = m.membership_config.voter_ids().any(|node| node == id);
@@ -299,7 +302,8 @@ impl Node {
         let store = &self.consensus.store;
         let m = self.consensus.metrics();
         let log = store.log();
-        let (stats, lease) = (log.stats(), &self.consensus.leases.held);
+        let stats = log.stats();
+        let lease = &self.consensus.leases.held;
         // Do not hold both: the holder of the order lock may wait for apply, which locks `applied`.
         let ahead = *self.consensus.proposer.order();
         let applied = *self.mounts.applied.borrow();

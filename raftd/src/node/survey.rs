@@ -118,9 +118,10 @@ impl Node {
     async fn ask(&self, id: NodeId, probe: bool) -> Member {
         let peers = &self.consensus.peers;
         let request = PeerMsg::Report { probe };
-        let limit = match probe {
-            true => ANSWER_TIMEOUT + REPORT_TIMEOUT,
-            false => ANSWER_TIMEOUT,
+        let limit = if probe {
+            ANSWER_TIMEOUT + REPORT_TIMEOUT
+        } else {
+            ANSWER_TIMEOUT
         };
         let reply = async { peers.control(id)?.call(request, limit).await }.await;
         let is_witness = peers.view(id).is_some_and(|view| view.is_witness);
@@ -243,7 +244,8 @@ fn no_quorum(members: &[Member], voters: &BTreeSet<NodeId>) -> Option<CtlProblem
 /// be deliberate.
 fn no_spare_voter(members: &[Member], voters: &BTreeSet<NodeId>) -> Option<CtlProblem> {
     let working = &ids(members, Member::is_working) & voters;
-    let (count, all) = (working.len(), voters.len());
+    let count = working.len();
+    let all = voters.len();
     let more_voters = |what| match list(&ids(members, |m| !voters.contains(&m.id))) {
         learners if learners.is_empty() => format!("join {what}: {TOKEN}"),
         learners => format!("let node {learners} catch up and vote: see dfsctl promote"),
@@ -322,7 +324,8 @@ mod tests {
     /// Judges a cluster with one word for each node: v(oter), w(itness) or l(earner), followed by
     /// "-" if it is down, "r" if it is resyncing, or "s" if it is stalled.
     fn problems_of(nodes: &str) -> Vec<CtlProblem> {
-        let (mut members, mut voters) = (Vec::new(), BTreeSet::new());
+        let mut members = Vec::new();
+        let mut voters = BTreeSet::new();
         for (id, word) in (1..).map(NodeId).zip(nodes.split(' ')) {
             let fault = [("r", RESYNC), ("s", STALLED), ("-", "down")].into_iter();
             let fault = fault.filter(|(letter, _)| word.ends_with(letter));

@@ -110,9 +110,10 @@ impl Node {
         query: Query,
         is_for_root: bool,
     ) -> Result<Report, Missing> {
-        let slots = match is_for_root {
-            true => &self.watchers.root_slots,
-            false => &self.watchers.other_slots,
+        let slots = if is_for_root {
+            &self.watchers.root_slots
+        } else {
+            &self.watchers.other_slots
         };
         let _slot = slots.try_acquire().map_err(|_| Missing::Busy)?;
         let mut report = self.mounts.measure_load(query).await;

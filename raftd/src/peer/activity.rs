@@ -56,7 +56,8 @@ impl Activity {
 
     /// Whether the follower has proposed or read so recently that its callers may wait for entries.
     pub fn may_be_waiting(&self) -> bool {
-        let (proposed_at, read_at) = (*self.proposed_at.lock(), *self.read_at.lock());
+        let proposed_at = *self.proposed_at.lock();
+        let read_at = *self.read_at.lock();
         proposed_at.is_some_and(|at| at.elapsed() < PROPOSES_FOR)
             || read_at.is_some_and(|at| at.elapsed() < READS_FOR)
     }

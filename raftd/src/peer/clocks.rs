@@ -119,7 +119,8 @@ impl Peers {
     /// The problem if this node's clock differs from that of a live peer, unless the majority
     /// blames only the peer.
     pub fn clock_problem(&self) -> Option<CtlProblem> {
-        let (own, is_outvoted) = (Reading::own()?, self.is_own_clock_outvoted());
+        let own = Reading::own()?;
+        let is_outvoted = self.is_own_clock_outvoted();
         let (id, other) = self.members().into_iter().find_map(|id| {
             let (reading, status) = self.get(id, |peer| peer.clock.filter(|_| peer.up))??;
             let counts = is_outvoted || !status.is_outvoted;
@@ -131,9 +132,10 @@ impl Peers {
         } else {
             "behind"
         };
-        let remedy = match is_outvoted {
-            true => "the majority has another time: set the clock, and run an NTP daemon",
-            false => "set the clock that is wrong, and run an NTP daemon on every node",
+        let remedy = if is_outvoted {
+            "the majority has another time: set the clock, and run an NTP daemon"
+        } else {
+            "set the clock that is wrong, and run an NTP daemon on every node"
         };
         let text = format!("clock: {seconds} s {side} node {id}");
         Some(CtlProblem::new(Severity::Warning, "clock", text, remedy))

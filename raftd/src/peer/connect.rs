@@ -45,10 +45,14 @@ impl Peers {
         }
         let ids = self.ids(|_| true);
         for id in ids.into_iter().filter(|id| *id != self.me.node) {
-            match members.is_empty() || members.contains(&id) {
-                true => self.open_links(id),
+            if members.is_empty() || members.contains(&id) {
+                self.open_links(id);
+            } else {
                 // Dropping the links ends their tasks and the pings.
-                false => self.update(id, |peer| (peer.links, peer.up) = (None, false)),
+                self.update(id, |peer| {
+                    peer.links = None;
+                    peer.up = false;
+                });
             }
         }
     }
@@ -92,7 +96,8 @@ impl Peers {
             return Err(Refusal::PeerClone.into());
         }
         if let Some(peer) = self.table.lock().get_mut(&to) {
-            (peer.version, peer.incarnation) = (conn.version, conn.incarnation);
+            peer.version = conn.version;
+            peer.incarnation = conn.incarnation;
             peer.reached = Some((other.unwrap_or(addr), recorded));
         }
         if let Some(other) = other {
@@ -111,7 +116,8 @@ impl Peers {
     ) -> io::Result<(Conn, Option<SocketAddr>)> {
         let at = |addr| async move { (addr, handshake::connect(&self.me, to, addr, limit).await) };
         let mut attempts = FuturesUnordered::from_iter([at(addr)]);
-        let (mut tried, mut error) = (vec![addr], None);
+        let mut tried = vec![addr];
+        let mut error = None;
         loop {
             match timeout(STAGGER, attempts.next()).await {
                 Ok(Some((candidate, Ok(conn)))) if candidate == addr => return Ok((conn, None)),
@@ -174,7 +180,8 @@ impl Peers {
 
     pub(super) fn note_caller(&self, conn: &Conn, from: IpAddr) {
         if let Some(peer) = self.table.lock().get_mut(&conn.peer) {
-            (peer.caller_ip, peer.version) = (Some(from), conn.version);
+            peer.caller_ip = Some(from);
+            peer.version = conn.version;
         }
     }
 
@@ -250,7 +257,8 @@ impl Peers {
     fn set_moved(&self, id: NodeId, to: SocketAddr) {
         if let Some(peer) = self.table.lock().get_mut(&id) {
             log_info!("{}: has moved to {to}", peer.label());
-            (peer.addr, peer.has_moved) = (to, true);
+            peer.addr = to;
+            peer.has_moved = true;
         }
     }
 
@@ -288,7 +296,9 @@ mod tests {
         let mut frozen = tokio::runtime::Builder::new_current_thread();
         let frozen = frozen.enable_all().build().unwrap();
         run(async {
-            let (client, server, id) = (me(1), me(2), NodeId(2));
+            let client = me(1);
+            let server = me(2);
+            let id = NodeId(2);
             greet(&client, id, &server).await.0.unwrap();
             let known = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let other = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -214,9 +214,10 @@ pub fn parse(buf: &mut BytesMut, is_member: bool) -> io::Result<Option<(RequestI
     let head_len = header.get_u32_le() as usize;
     let payload_len = header.get_u32_le() as usize;
     let id = RequestId(header.get_u32_le());
-    let (head_max, payload_max) = match is_member {
-        true => (HEAD_MAX, PAYLOAD_MAX),
-        false => (JOINING_HEAD_MAX, 0),
+    let (head_max, payload_max) = if is_member {
+        (HEAD_MAX, PAYLOAD_MAX)
+    } else {
+        (JOINING_HEAD_MAX, 0)
     };
     if head_len > head_max || payload_len > payload_max {
         return Err(invalid("frame: too large"));
@@ -247,16 +248,18 @@ fn attach_payloads(msg: &mut PeerMsg, mut bytes: Bytes) -> io::Result<()> {
         }
         let own = bytes.split_to(len);
         // Copy a small payload: the log caches it, and a slice would pin the whole receive buffer.
-        let own = match len <= COALESCE_MAX {
-            true => Bytes::copy_from_slice(&own),
-            false => own,
+        let own = if len <= COALESCE_MAX {
+            Bytes::copy_from_slice(&own)
+        } else {
+            own
         };
         // An empty payload is verified too.
         payload.join(own)?;
     }
-    match bytes.is_empty() {
-        true => Ok(()),
-        false => Err(invalid("frame: trailing payload")),
+    if bytes.is_empty() {
+        Ok(())
+    } else {
+        Err(invalid("frame: trailing payload"))
     }
 }
 
@@ -328,10 +331,11 @@ fn load_payloads(msg: &mut PeerMsg) -> io::Result<Vec<Bytes>> {
     let payloads = msg.payloads();
     let nonempty = payloads.iter().filter(|p| p.len > 0);
     let read = || nonempty.map(|p| p.bytes()).collect();
-    match payloads.iter().any(is_on_disk) {
+    if payloads.iter().any(is_on_disk) {
         // Reading the log may block on the disk.
-        true => block_in_place(read),
-        false => read(),
+        block_in_place(read)
+    } else {
+        read()
     }
 }
 

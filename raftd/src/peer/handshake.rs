@@ -173,7 +173,8 @@ impl LocalNode {
     /// Durably changes to `next`, a successor of the present credentials.
     pub fn replace_key(&self, next: Credentials) -> io::Result<()> {
         next.save(self.store.dir())?;
-        let (old, new) = (self.key(), next.key);
+        let old = self.key();
+        let new = next.key;
         *self.credentials.lock() = Arc::new(next);
         self.store.known_peers().replaced.insert(old, new);
         Ok(())
@@ -244,7 +245,8 @@ impl LocalNode {
     /// a peer of this one.  Nothing in the hello is verified yet.
     fn note_call(&self, hello: &[u8; HELLO_LEN], addr: IpAddr) {
         let number = |at: usize| (&hello[at..]).get_u64_le();
-        let (from, to) = (NodeId(number(16)), NodeId(number(24)));
+        let from = NodeId(number(16));
+        let to = NodeId(number(24));
         let is_of_member = hello.starts_with(MAGIC) && from != NO_NODE_ID && to != NO_NODE_ID;
         let is_of_peer = self.store.known_peers().store_of(from) == Some(StoreId(number(96)));
         if is_of_member && !is_of_peer && number(104) != self.store.id().0 {
@@ -275,9 +277,11 @@ impl LocalNode {
         let Some(mut hello) = claim.strip_prefix(MAGIC) else {
             return Err(invalid("handshake: not a dfsd peer"));
         };
-        let (lowest, highest) = (hello.get_u16_le(), hello.get_u16_le());
+        let lowest = hello.get_u16_le();
+        let highest = hello.get_u16_le();
         if lowest > *VERSIONS.end() || highest < self.lowest_version() {
-            let (theirs, ours) = (lowest..=highest, self.lowest_version()..=*VERSIONS.end());
+            let theirs = lowest..=highest;
+            let ours = self.lowest_version()..=*VERSIONS.end();
             return Err(Refusal::Versions { theirs, ours }.into());
         }
         let len = usize::from(hello.get_u8() & !HAS_LINEAGE);
@@ -355,9 +359,10 @@ impl LocalNode {
             _ => return Err(Refusal::OwnStoreChanged.into()),
         }
         let verify = || known_peers.verify_or_pin(hello.from, hello.store, key);
-        let result = match known {
-            true => verify(),
-            false => block_in_place(verify),
+        let result = if known {
+            verify()
+        } else {
+            block_in_place(verify)
         };
         Err(io::Error::from(match result? {
             PinResult::Pinned | PinResult::Matches => return Ok(()),
@@ -375,7 +380,8 @@ fn proof_input(side: Side, session: &Session, claim: &[u8]) -> Vec<u8> {
 }
 
 async fn read_hello(session: &mut Session) -> io::Result<([u8; HELLO_LEN], Lineage)> {
-    let (mut hello, mut links) = ([0u8; HELLO_LEN], Vec::new());
+    let mut hello = [0u8; HELLO_LEN];
+    let mut links = Vec::new();
     read_part(session, &mut hello).await?;
     if hello.starts_with(MAGIC) && hello[12] & HAS_LINEAGE != 0 {
         let mut count = [0u8];
@@ -430,7 +436,8 @@ pub async fn connect(
         let hello = me.parse_hello(&hello, lineage, Side::Server, &session)?;
         let peer = hello.from;
         if peer != to {
-            let (expected, found) = (to, peer);
+            let expected = to;
+            let found = peer;
             return Err(Refusal::OtherNode { expected, found }.into());
         }
         me.verify_or_pin(&hello, session.key, Some(addr))?;
@@ -473,7 +480,8 @@ pub async fn join(
         hello[32..32 + cluster.len()].copy_from_slice(cluster.as_bytes());
         hello[CLAIM_LEN..CLAIM_LEN + secret.len()].copy_from_slice(secret);
         write_hello(&mut session, hello).await?;
-        let (store, version) = (StoreId(0), *VERSIONS.end());
+        let store = StoreId(0);
+        let version = *VERSIONS.end();
         Ok(Conn::new(session, NO_NODE_ID, store, version))
     };
     timeout(HELLO_TIMEOUT, connecting).await?
@@ -719,7 +727,8 @@ pub(crate) mod tests {
     #[test]
     fn an_emptied_node_is_refused() {
         run(async {
-            let (a, b) = (me(1), me(2));
+            let a = me(1);
+            let b = me(2);
             for _ in 0..2 {
                 assert!(both_accept(&a, &b).await);
             }
@@ -738,7 +747,8 @@ pub(crate) mod tests {
     fn the_first_handshake_needs_the_secret() {
         run(async {
             for secret in [None, Some(Secret([8; 32]))] {
-                let (a, b) = (me(1).with_secret(secret), me(2));
+                let a = me(1).with_secret(secret);
+                let b = me(2);
                 let (client, server) = greet(&a, NodeId(2), &b).await;
                 assert_eq!(cause(client), SECRETS_DIFFER);
                 assert_eq!(cause(server), SECRETS_DIFFER);
@@ -751,7 +761,8 @@ pub(crate) mod tests {
     fn peers_of_format_5_need_no_secret_unless_there_is_one() {
         let migrated = |node: u64, store: u64, secret| {
             let Node { identity, dir } = me(node);
-            let (path, other) = (dir.0.join("identity"), 3 - node);
+            let path = dir.0.join("identity");
+            let other = 3 - node;
             let text = std::fs::read_to_string(&path).expect("identity");
             let text = text.replace(&identity.store.id().to_string(), &format!("{store:016x}"));
             drop(identity);
@@ -762,7 +773,8 @@ pub(crate) mod tests {
         run(async {
             let cases = [(1, None, true), (9, None, false), (1, SECRET, false)];
             for (store, secret, is_accepted) in cases {
-                let (a, b) = (migrated(1, store, None), migrated(2, 2, secret));
+                let a = migrated(1, store, None);
+                let b = migrated(2, 2, secret);
                 let (_, server) = greet(&a, NodeId(2), &b).await;
                 assert!(server.is_err(), "a caller is trusted");
                 assert_eq!(greet(&b, NodeId(1), &a).await.0.is_ok(), is_accepted);
@@ -778,7 +790,8 @@ pub(crate) mod tests {
     #[test]
     fn later_handshakes_need_the_pinned_key() {
         run(async {
-            let (a, b) = (me(1), me(2));
+            let a = me(1);
+            let b = me(2);
             assert!(both_accept(&a, &b).await);
             // An attacker who has the secret and the store IDs, but not the key.
             let thief = me(3);
@@ -800,7 +813,8 @@ pub(crate) mod tests {
     #[test]
     fn a_new_key_is_accepted_and_the_old_ones_never_again() {
         run(async {
-            let (a, b) = (me(1), me(2));
+            let a = me(1);
+            let b = me(2);
             assert!(both_accept(&a, &b).await);
             let old_keys = [a.rekey(), a.rekey()];
             b.rekey();
@@ -811,7 +825,8 @@ pub(crate) mod tests {
             replaced.insert(old_keys[1].key, a.identity.key());
             replaced.save(&b.dir.0).expect("save");
             let b = b.restart();
-            let (pins, store) = (b.identity.store.known_peers(), a.identity.store.id());
+            let pins = b.identity.store.known_peers();
+            let store = a.identity.store.id();
             let new = a.identity.credentials();
             for old in old_keys {
                 let stale = crate::fs::op::Identity {
@@ -838,7 +853,8 @@ pub(crate) mod tests {
     fn an_uncommitted_successor_does_not_lock_the_owner_out() {
         run(async {
             for remedy in ["dial old", "dial new", "commit", "restart"] {
-                let (a, mut b) = (me(1), me(2));
+                let a = me(1);
+                let mut b = me(2);
                 assert!(both_accept(&a, &b).await);
                 let old = a.identity.credentials();
                 let [new, rival] = [(); 2].map(|()| Arc::new(old.successor().expect("key")));
@@ -864,8 +880,10 @@ pub(crate) mod tests {
     #[test]
     fn a_node_is_no_clone_of_a_copy_with_its_old_key() {
         run(async {
-            let (a, b) = (me(5), me(2));
-            let (pins, store) = (b.identity.store.known_peers(), a.identity.store.id());
+            let a = me(5);
+            let b = me(2);
+            let pins = b.identity.store.known_peers();
+            let store = a.identity.store.id();
             let old = a.rekey().key;
             pins.verify_or_pin(NodeId(5), store, old).expect("pin");
             assert!(both_accept(&a, &b).await);
@@ -877,11 +895,15 @@ pub(crate) mod tests {
     #[test]
     fn a_relayed_proof_is_rejected() {
         run(async {
-            let (a, b, thief) = (me(1), me(2), me(3));
+            let a = me(1);
+            let b = me(2);
+            let thief = me(3);
             let front = TcpListener::bind("127.0.0.1:0").await.expect("bind");
             let back = TcpListener::bind("127.0.0.1:0").await.expect("bind");
-            let (front_addr, back_addr) = (front.local_addr(), back.local_addr());
-            let (front_addr, back_addr) = (front_addr.expect("addr"), back_addr.expect("addr"));
+            let front_addr = front.local_addr();
+            let back_addr = back.local_addr();
+            let front_addr = front_addr.expect("addr");
+            let back_addr = back_addr.expect("addr");
             let between = async {
                 let own = thief.identity.credentials();
                 let tls = &own.tls;

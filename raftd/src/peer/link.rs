@@ -253,7 +253,8 @@ async fn write_requests(
     requests: &mut mpsc::Receiver<Request>,
     outgoing: &Outgoing,
 ) -> io::Result<Infallible> {
-    let (mut due, mut last) = (pin!(tick(IDLE_PING / 2)), None);
+    let mut due = pin!(tick(IDLE_PING / 2));
+    let mut last = None;
     loop {
         tokio::select! {
             request = requests.recv() => outgoing.write(request.ok_or_else(lost)?).await?,

@@ -45,7 +45,8 @@ impl Peers {
 
     /// Asks member `id` whether it reaches this node at `addr`.
     pub async fn ask_location(&self, id: NodeId, addr: SocketAddr) -> Option<Location> {
-        let (link, limit) = (self.control(id).ok()?, CONNECT_TIMEOUT + handshake::STAGGER);
+        let link = self.control(id).ok()?;
+        let limit = CONNECT_TIMEOUT + handshake::STAGGER;
         match link.call(PeerMsg::Locate(addr), limit).await {
             Ok(PeerMsg::Located(location)) => Some(location),
             _ => None,
@@ -71,9 +72,10 @@ impl Peers {
             answers(addr, CONNECT_TIMEOUT / 2)
         );
         let has_moved = recorded == Some(tested);
-        match is_there {
-            true => Some(Location::There),
-            false => is_elsewhere.then_some(Location::Elsewhere { addr, has_moved }),
+        if is_there {
+            Some(Location::There)
+        } else {
+            is_elsewhere.then_some(Location::Elsewhere { addr, has_moved })
         }
     }
 }

@@ -219,7 +219,8 @@ impl Peers {
         let mut table = self.table.lock();
         for node in nodes {
             let peer = table.entry(node.id).or_insert_with(|| Peer::new(node.addr));
-            (peer.addr, peer.has_moved) = (node.addr, false);
+            peer.addr = node.addr;
+            peer.has_moved = false;
             peer.configured_addr = Some(node.addr);
             peer.descr = node.descr.clone();
         }
@@ -233,7 +234,8 @@ impl Peers {
         peer.is_witness = is_witness;
         let is_new = peer.member_addr.replace(addr) != Some(addr);
         if peer.addr != addr && (is_new || peer.configured_addr.is_none()) {
-            (peer.addr, peer.has_moved) = (peer.configured_addr.unwrap_or(addr), false);
+            peer.addr = peer.configured_addr.unwrap_or(addr);
+            peer.has_moved = false;
         }
     }
 
@@ -321,9 +323,10 @@ impl Peers {
 
     /// A lower bound on the applied index of a peer, or of this node.
     pub fn applied(&self, id: NodeId) -> u64 {
-        match id == self.me.node {
-            true => self.me.store.committed(),
-            false => self.get(id, |p| p.applied).unwrap_or(0),
+        if id == self.me.node {
+            self.me.store.committed()
+        } else {
+            self.get(id, |p| p.applied).unwrap_or(0)
         }
     }
 
@@ -331,9 +334,12 @@ impl Peers {
     /// directory as lost.  Its new, empty one must not look like a rollback.
     pub fn reset(&self, id: NodeId) {
         if let Some(peer) = self.table.lock().get_mut(&id) {
-            (peer.applied, peer.once_applied, peer.last_index) = (0, 0, 0);
+            peer.applied = 0;
+            peer.once_applied = 0;
+            peer.last_index = 0;
             peer.digest = None;
-            (peer.diverged, peer.needs_resync) = (false, false);
+            peer.diverged = false;
+            peer.needs_resync = false;
         }
     }
 

@@ -165,7 +165,8 @@ mod tests {
 
     async fn pair(is_trusted: bool) -> (Outgoing, FrameReader) {
         let (client, server) = greet(&me(1), NodeId(2), &me(2)).await;
-        let (outgoing, writer) = (Outgoing::default(), client.expect("connect").writer);
+        let outgoing = Outgoing::default();
+        let writer = client.expect("connect").writer;
         outgoing.open(writer, move || is_trusted).await;
         (outgoing, server.expect("accept").reader)
     }
@@ -219,9 +220,10 @@ mod tests {
                 .await;
                 assert!(outgoing.unflushed.notified().now_or_never().is_some());
                 let finish = async {
-                    match has_next {
-                        true => outgoing.write(request(last + 1)).await.expect("write"),
-                        false => outgoing.flush().await.expect("flush"),
+                    if has_next {
+                        outgoing.write(request(last + 1)).await.expect("write");
+                    } else {
+                        outgoing.flush().await.expect("flush");
                     }
                     shut_down(&outgoing).await
                 };
@@ -234,7 +236,8 @@ mod tests {
     fn no_caller_overtakes_a_queued_request() {
         run(async {
             let (outgoing, peer) = pair(true).await;
-            let (mut first, mut second) = (request(1), request(2));
+            let mut first = request(1);
+            let mut second = request(2);
             first.queued = Some(outgoing.queued.clone());
             assert!(!outgoing.try_write(&mut second));
             outgoing.write(first).await.expect("write");

@@ -57,7 +57,8 @@ impl Peers {
         while let Some(control) = control.upgrade() {
             let _ = timeout(PING_INTERVAL, control.wait_up()).await;
             self.check_rollback(id, &control).await;
-            let (sent, sent_since_boot) = (Instant::now(), boottime().ok());
+            let sent = Instant::now();
+            let sent_since_boot = boottime().ok();
             let pong = match control.call(PeerMsg::TimedPing, PING_INTERVAL).await {
                 Ok(PeerMsg::TimedPong(pong, clock)) => {
                     self.record_clock(id, sent_since_boot, clock);
@@ -167,10 +168,12 @@ impl Peers {
                 continue;
             };
             if std::mem::replace(&mut peer.diverged, diverged) != diverged {
-                let (label, index) = (peer.label(), digest.index);
-                match diverged {
-                    true => log_warnx!("{label}: state diverged from this node at index {index}"),
-                    false => log_info!("{label}: state matches again at index {index}"),
+                let label = peer.label();
+                let index = digest.index;
+                if diverged {
+                    log_warnx!("{label}: state diverged from this node at index {index}");
+                } else {
+                    log_info!("{label}: state matches again at index {index}");
                 }
             }
         }

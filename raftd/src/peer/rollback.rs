@@ -67,7 +67,8 @@ impl Peers {
     /// Whether one of `voters` has yet to answer this newly started node's rollback check.  One
     /// that refuses connections after STARTUP_MAX is not running; none is awaited past CHECK_MAX.
     pub fn awaits_rollback_check(&self, mut voters: impl Iterator<Item = NodeId>) -> bool {
-        let (table, since) = (self.table.lock(), self.started.elapsed());
+        let table = self.table.lock();
+        let since = self.started.elapsed();
         let is_silent = |id: NodeId| {
             let Some(peer) = table.get(&id).filter(|peer| !peer.rollback_checked) else {
                 return false;
@@ -106,7 +107,8 @@ impl Peer {
         if pong.resync.is_none() && pong.last_index < self.applied {
             let label = self.label();
             log_warnx!("{label}: data directory was rolled back to an old copy");
-            (self.once_applied, self.applied) = (self.once_applied.max(self.applied), 0);
+            self.once_applied = self.once_applied.max(self.applied);
+            self.applied = 0;
         }
         if pong.last_index >= self.once_applied {
             self.once_applied = 0;
@@ -123,11 +125,13 @@ mod tests {
     #[test]
     fn the_vote_of_a_rolled_back_peer_does_not_count() {
         let node = me(1);
-        let (peers, peer) = (Peers::new(node.identity, &[]), NodeId(2));
+        let peers = Peers::new(node.identity, &[]);
+        let peer = NodeId(2);
         peers.add_if_unknown(peer, ([127, 0, 0, 1], 1).into());
         let report = |last_index, applied| {
             let mut pong = peers.own_status();
-            (pong.last_index, pong.applied) = (last_index, applied);
+            pong.last_index = last_index;
+            pong.applied = applied;
             peers.record_ping(peer, Ok(pong), Duration::ZERO);
             peers.table.lock().get(&peer).unwrap().once_applied
         };

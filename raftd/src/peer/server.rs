@@ -96,7 +96,9 @@ pub async fn serve(
             };
             oldest.abort();
         }
-        let (peers, handler, slots) = (peers.clone(), handler.clone(), slots.clone());
+        let peers = peers.clone();
+        let handler = handler.clone();
+        let slots = slots.clone();
         let task = spawn(async move {
             let status_of = |id, incarnation| peers.status_of(id, incarnation);
             let caller = handshake::accept(&peers.me, status_of, stream, from).await;

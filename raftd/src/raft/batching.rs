@@ -77,7 +77,9 @@ mod tests {
 
     #[test]
     fn only_a_late_follower_is_paused() {
-        let (now, mut new, mut late) = (Instant::now(), Batching::default(), late());
+        let now = Instant::now();
+        let mut new = Batching::default();
+        let mut late = late();
         new.note_append(now, 0, false);
         assert_eq!(new.paused_until(), None);
         late.note_append(now, 0, false);
@@ -86,7 +88,8 @@ mod tests {
 
     #[test]
     fn a_needed_acknowledgement_ends_the_batching() {
-        let (now, mut batching) = (Instant::now(), late());
+        let now = Instant::now();
+        let mut batching = late();
         batching.note_append(now, 0, false);
         batching.note_ack(7, 6);
         assert_eq!(batching.paused_until(), None);

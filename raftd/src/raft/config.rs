@@ -37,7 +37,8 @@ pub const OVERHANG: Duration = Duration::from_millis(200);
 pub const LEADER_HEARD: Duration = Duration::from_millis(200);
 
 const _: () = {
-    let (heartbeat, heard) = (HEARTBEAT.as_millis(), LEADER_HEARD.as_millis());
+    let heartbeat = HEARTBEAT.as_millis();
+    let heard = LEADER_HEARD.as_millis();
     // openraft's voters keep their promise for the longest election timeout.  With a longer lease,
     // a deposed leader would serve stale reads.
     assert!(LEASE.as_millis() == ELECTION_MAX.as_millis());

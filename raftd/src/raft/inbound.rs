@@ -68,7 +68,8 @@ impl Inbound {
 
     /// Reads the next request; None at the end.  Partial frames from the leader count as contact.
     pub async fn read(&mut self) -> io::Result<Option<(RequestId, PeerMsg)>> {
-        let (peer, has_appended) = (self.conn.peer, self.appends.is_some());
+        let peer = self.conn.peer;
+        let has_appended = self.appends.is_some();
         let leader = || self.raft.server_metrics().borrow_watched().current_leader;
         // On a slow link, heartbeats are lost or delayed among the packets of a
         // batch.  Those packets show as well that the leader is alive.
@@ -93,7 +94,8 @@ impl Inbound {
         require(rpc.entries.is_empty(), "heartbeat with entries")?;
         check_commit(&rpc)?;
         let rpc = rpc.try_into()?;
-        let (raft, leases) = (self.raft.clone(), self.leases.clone());
+        let raft = self.raft.clone();
+        let leases = self.leases.clone();
         let answer = async move {
             let answer = heartbeat::answer(&raft, &leases, rpc).await;
             answer.map(PeerMsg::AppendRep)
@@ -139,10 +141,10 @@ impl Inbound {
         let may_vote = vote_guard::may_vote(&self.raft, peers, peers.own_last_index());
         let raft = self.raft.clone();
         let answer = async move {
-            let rep = match may_vote {
-                true => raft.handle_transfer_leader(req).await.ok(),
-                false => None,
-            }?;
+            if !may_vote {
+                return None;
+            }
+            let rep = raft.handle_transfer_leader(req).await.ok()?;
             Some(PeerMsg::TransferLeaderRep(rep.is_ok()))
         };
         self.conn.reply_later(id, answer).await
@@ -163,12 +165,15 @@ impl Inbound {
         id: RequestId,
         may_renew: impl FnOnce(NodeId) -> bool,
     ) -> io::Result<()> {
-        let (raft, leases, peer) = (self.raft.clone(), self.leases.clone(), self.conn.peer);
+        let raft = self.raft.clone();
+        let leases = self.leases.clone();
+        let peer = self.conn.peer;
         let may_answer = self.is_from_member() && may_renew(peer);
         let answer = async move {
-            let index = match may_answer {
-                true => read_index::answer(&raft, &leases).await,
-                false => None,
+            let index = if may_answer {
+                read_index::answer(&raft, &leases).await
+            } else {
+                None
             };
             leases.peers.activity(peer).note_read();
             Some(PeerMsg::ReadIndexRep(index))
@@ -190,13 +195,15 @@ impl Inbound {
         let activity = self.leases.peers.activity(self.conn.peer);
         activity.note_proposal(session);
         // The batches that arrive meanwhile follow without a wait.
-        let (peers, bytes) = (&self.leases.peers, submit::payload_bytes(&batch));
+        let peers = &self.leases.peers;
+        let bytes = submit::payload_bytes(&batch);
         if self.was_idle && self.leases.rounds.must_hold(peers, bytes) {
             round::wait(&self.raft, peers).await;
         }
-        match submit::submit(&self.raft, &self.leases, self.conn.peer, batch).await {
-            true => Ok(()),
-            false => self.conn.reply(id, PeerMsg::NotLeader).await,
+        if submit::submit(&self.raft, &self.leases, self.conn.peer, batch).await {
+            Ok(())
+        } else {
+            self.conn.reply(id, PeerMsg::NotLeader).await
         }
     }
 
@@ -222,15 +229,17 @@ impl Inbound {
             let Some(Body::Command(cmd)) = entry.map(|entry| &mut entry.body) else {
                 return false;
             };
-            let (len, crc) = (cmd.payload.len, cmd.payload.crc);
+            let len = cmd.payload.len;
+            let crc = cmd.payload.crc;
             let pending = |origin| self.proposer.pending_payload(origin, len);
             let kept = cmd.origin.and_then(pending);
             let kept = kept.filter(|kept| (kept.len, kept.crc) == (len, crc));
             kept.map(|kept| cmd.payload = kept).is_some()
         });
-        match is_complete {
-            true => self.append(Some(id), rpc).await,
-            false => self.conn.reply(id, PeerMsg::Refused).await,
+        if is_complete {
+            self.append(Some(id), rpc).await
+        } else {
+            self.conn.reply(id, PeerMsg::Refused).await
         }
     }
 
@@ -367,7 +376,8 @@ mod tests {
 
     #[test]
     fn the_commit_index_of_a_later_term_is_refused() {
-        let (node, index) = (NodeId(1), 9);
+        let node = NodeId(1);
+        let index = 9;
         for (term, is_valid) in [(4, true), (5, true), (6, false)] {
             let append = Append {
                 vote: types::Vote::new_committed(5, node).into(),

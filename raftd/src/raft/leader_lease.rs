@@ -100,7 +100,8 @@ impl Leases {
     /// Returns when no read lease covers what `ops` of node `from` may change.  The caller must log
     /// them without a further wait.  Without `from`, no node's lease is exempt.
     pub async fn narrow_for(&self, raft: &Raft, from: Option<NodeId>, ops: &[&Op]) {
-        while (self.granted)
+        while self
+            .granted
             .narrow(raft, &self.peers, &self.held, from, ops)
             .await
         {}

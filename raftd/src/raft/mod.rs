@@ -98,7 +98,8 @@ impl Consensus {
     pub async fn submit(&self, op: Op, timeout: Duration) {
         let permit = self.proposer.acquire(0).await;
         let options = ProposeOptions::batched(timeout);
-        let (proposer, done) = (&self.proposer, Box::new(|_, _| {}));
+        let proposer = &self.proposer;
+        let done = Box::new(|_, _| {});
         proposer.propose(op, Bytes::new(), options, permit, done);
     }
 

@@ -118,7 +118,9 @@ impl Network {
         if self.leases.withholds_heartbeat(self.target) {
             return Err(unreachable(io::Error::other("no quorum")));
         }
-        let (at, term, prev) = (Instant::now(), rpc.vote.leader_id.term, rpc.prev_log_id);
+        let at = Instant::now();
+        let term = rpc.vote.leader_id.term;
+        let prev = rpc.prev_log_id;
         self.leases.raise_acked_index(commit_index(&rpc));
         let link = self.control()?;
         let answer = link.request(PeerMsg::Heartbeat(rpc.into())).await;
@@ -169,9 +171,10 @@ impl Network {
             return Err(unexpected());
         };
         let last = rep.last.map_or(0, |id| id.index);
-        match rep.granted && !self.leases.peers.vote_counts(self.target, last) {
-            true => Err(lost(io::Error::other("vote of a rolled-back node"))),
-            false => Ok(rep.into()),
+        if rep.granted && !self.leases.peers.vote_counts(self.target, last) {
+            Err(lost(io::Error::other("vote of a rolled-back node")))
+        } else {
+            Ok(rep.into())
         }
     }
 
@@ -289,7 +292,8 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
             return Err(io::Error::other("entries purged"));
         }
         let own = self.own_entries(&req);
-        let (at, bytes) = (Instant::now(), payload_bytes(&req, &own));
+        let at = Instant::now();
+        let bytes = payload_bytes(&req, &own);
         self.term = req.vote.leader_id.term;
         self.net.leases.raise_acked_index(commit_index(&req));
         if self.needs_no_reply(&req) {
@@ -301,9 +305,10 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
         if let Some(last) = last {
             self.batching.note_append(at, bytes, self.is_urgent(last));
         }
-        let request = self.link.request(match own.is_empty() {
-            true => PeerMsg::Append(req.into()),
-            false => PeerMsg::AppendOwn(req.into(), own),
+        let request = self.link.request(if own.is_empty() {
+            PeerMsg::Append(req.into())
+        } else {
+            PeerMsg::AppendOwn(req.into(), own)
         });
         let answer = timeout(APPEND_TIMEOUT, request).await??;
         self.bytes += bytes;
@@ -338,7 +343,8 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
     fn own_entries(&self, req: &Append) -> BTreeSet<u32> {
         let is_own = |entry: &Entry| match &entry.payload {
             EntryPayload::Normal(cmd) if cmd.payload.len >= OWN_MIN => {
-                let (origin, index) = (cmd.origin, entry.log_id.index);
+                let origin = cmd.origin;
+                let index = entry.log_id.index;
                 origin.is_some_and(|origin| self.activity.has_payload(origin.session, index))
             }
             _ => false,
@@ -514,7 +520,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         }
         peers.mark_needs_resync(self.target);
         if let Ok(link) = self.control() {
-            let (from, first) = (vote.into(), begins + 1);
+            let from = vote.into();
+            let first = begins + 1;
             let _ = link.send(PeerMsg::LogGone { from, first }).await;
         }
         let e = io::Error::new(io::ErrorKind::Unsupported, "needs resync");

@@ -265,9 +265,10 @@ impl Proposer {
         done: Done,
         check: impl FnOnce(&Op) -> Result<(), FsError>,
     ) {
-        let payload = match bytes.is_empty() {
-            true => Payload::none(),
-            false => Payload::new(bytes),
+        let payload = if bytes.is_empty() {
+            Payload::none()
+        } else {
+            Payload::new(bytes)
         };
         // Speculative results would not reflect this pending mutation, so speculation must stop.
         let _order = op.is_mutation().then(|| self.stop_speculation());
@@ -348,7 +349,8 @@ impl Proposer {
         let window = self.window.lock();
         let own = window.session == Some(origin.session);
         let at = origin.seq.checked_sub(window.first).filter(|_| own)?;
-        let (mut payloads, mut found) = (Vec::new(), 0);
+        let mut payloads = Vec::new();
+        let mut found = 0;
         for pending in window.pending.iter().skip(usize::try_from(at).ok()?) {
             if found >= len {
                 break;
@@ -409,7 +411,8 @@ impl Proposer {
     /// Whether a pending operation may change an inode in `scope` without revoking this node's read
     /// lease.  Do not call while holding a metadata view.
     pub fn may_change(&self, scope: &InodeSet) -> bool {
-        let (window, meta) = (self.window.lock(), self.leases.peers.me.store.meta());
+        let window = self.window.lock();
+        let meta = self.leases.peers.me.store.meta();
         let v = LazyCell::new(|| meta.read());
         let may_change = |pending: &Pending| match &pending.op {
             // A filler or an abandoned operation: the original may still be executed.

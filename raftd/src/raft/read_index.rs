@@ -175,9 +175,10 @@ impl ReadIndex {
 
     /// The index that a linearizable read must wait for; it may not be applied here yet.
     pub async fn index(&self, deadline: Instant) -> Result<u64, FsError> {
-        let index = match self.raft.is_leader() {
-            true => read_index(&self.raft, &self.leases).await,
-            false => None,
+        let index = if self.raft.is_leader() {
+            read_index(&self.raft, &self.leases).await
+        } else {
+            None
         };
         match index {
             Some(index) => Ok(index),
@@ -272,7 +273,8 @@ pub fn grant_lease(raft: &Raft, leases: &Leases, node: NodeId, contents: bool) -
         (m.current_term, is_member)
     };
     let left = (LEASE - LEASE_SLACK).checked_sub(confirmed_at(raft, leases)?.elapsed())?;
-    let (store, is_void) = (&leases.peers.me.store, leases.was_suspended());
+    let store = &leases.peers.me.store;
+    let is_void = leases.was_suspended();
     if is_void || leases.began_transfer(term) || !is_member || store.is_resyncing() {
         return None;
     }
@@ -318,7 +320,8 @@ pub async fn read_index(raft: &Raft, leases: &Leases) -> Option<u64> {
     if is_leased && !leases.began_transfer(term) {
         return Some(leases.acked_index());
     }
-    let (mut acks, mut metrics) = (leases.watch_acks(), raft.server_metrics());
+    let mut acks = leases.watch_acks();
+    let mut metrics = raft.server_metrics();
     raft.trigger().heartbeat().await.ok()?;
     // A majority that acknowledges a request sent after `asked` had no other leader by then.
     let confirmed = async {
@@ -343,8 +346,9 @@ fn confirmed_at(raft: &Raft, leases: &Leases) -> Option<Instant> {
     let m = raft.metrics();
     let m = m.borrow_watched();
     let applied = m.last_applied.map(|id| id.leader_id.term);
-    match m.state.is_leader() && applied == Some(m.current_term) {
-        true => leases.quorum_acked_at(m.current_term, m.membership_config.get_joint_config()),
-        false => None,
+    if m.state.is_leader() && applied == Some(m.current_term) {
+        leases.quorum_acked_at(m.current_term, m.membership_config.get_joint_config())
+    } else {
+        None
     }
 }

@@ -54,6 +54,7 @@ impl Rounds {
 
 /// Waits until all entries in the log are committed, or the quorum seems to have failed.
 pub async fn wait(raft: &Raft, peers: &Peers) {
-    let (last, mut committed) = (peers.me.store.log().last(), raft.watch_commit_progress());
+    let last = peers.me.store.log().last();
+    let mut committed = raft.watch_commit_progress();
     let _ = timeout(HEARTBEAT, committed.wait_until_ge(&last)).await;
 }

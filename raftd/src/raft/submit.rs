@@ -102,7 +102,8 @@ async fn postpone_slow(raft: &Raft, leases: &Leases, from: NodeId, batch: &mut [
                 () = async { sleep(limit).await } => {}
             }
             log_debug!("node {from}: proposal postponed");
-            (p.op, p.payload) = (Op::Postponed, Payload::none());
+            p.op = Op::Postponed;
+            p.payload = Payload::none();
         })
     });
     join_all(waits).await;

@@ -61,7 +61,9 @@ pub async fn transfer_leadership(consensus: &Consensus, to: Target) -> bool {
 }
 
 async fn transfer(consensus: Consensus, to: Target) -> bool {
-    let (raft, peers, leases) = (&consensus.raft, &consensus.peers, &consensus.leases);
+    let raft = &consensus.raft;
+    let peers = &consensus.peers;
+    let leases = &consensus.leases;
     let _guard = leases.transferring.lock().await;
     if !raft.is_leader() {
         return false;
@@ -121,7 +123,8 @@ fn choose_target(
 
 /// On any node: has leadership transferred to `to`, or to any other node; false on a timeout.
 pub async fn request_transfer(consensus: &Consensus, to: Option<NodeId>) -> bool {
-    let (raft, peers) = (&consensus.raft, &consensus.peers);
+    let raft = &consensus.raft;
+    let peers = &consensus.peers;
     let until = Instant::now() + REQUEST_MAX;
     let mut first = None;
     // The barrier confirms the leader; a partitioned node may still name an old one.

@@ -76,7 +76,8 @@ pub fn is_corrupt(store: &Store, at @ (ino, extent): ExtentId) -> bool {
     if store.is_witness() || store.is_resyncing() || is_replaying(store) {
         return false;
     }
-    let (data, offset) = (store.data(), extent * EXTENT_BYTES);
+    let data = store.data();
+    let offset = extent * EXTENT_BYTES;
     let len = len_within(paused.size, extent) as usize;
     len > 0
         && !is_being_fetched(store, at)
@@ -92,7 +93,8 @@ pub fn is_being_fetched(store: &Store, at: ExtentId) -> bool {
 pub async fn run(consensus: Consensus) {
     wait_replayed(&consensus.store).await;
     let damage = &consensus.store.damage;
-    let (mut last, mut has_failed) = (None, false);
+    let mut last = None;
+    let mut has_failed = false;
     loop {
         let at @ (ino, extent) = match damage.next(last) {
             Ok(at) => at,
@@ -206,7 +208,8 @@ impl LocalExtent {
             let sums: Vec<u32> = copies.filter_map(checksum).collect();
             let is_agreed = sums.len() >= 2 && sums.iter().min() == sums.iter().max();
             if is_agreed && !sums.contains(recorded) {
-                (*recorded, is_any) = (BAD, true);
+                *recorded = BAD;
+                is_any = true;
             }
         }
         Ok(is_any)
@@ -232,10 +235,12 @@ fn examine(store: &Store, (ino, extent): ExtentId, len: u32) -> io::Result<Local
     let blocks = u64::from(len).div_ceil(BLOCK);
     let mut recorded = store.checksums(ino, extent * EXTENT_BYTES / BLOCK, blocks)?;
     recorded.resize(blocks as usize, UNKNOWN);
-    let (mut hashes, mut suspect) = (Vec::with_capacity(recorded.len()), Vec::new());
+    let mut hashes = Vec::with_capacity(recorded.len());
+    let mut suspect = Vec::new();
     for (n, recorded) in recorded.iter().enumerate() {
         let begin = n as u64 * BLOCK;
-        let (at, size) = (extent * EXTENT_BYTES + begin, BLOCK as usize);
+        let at = extent * EXTENT_BYTES + begin;
+        let size = BLOCK as usize;
         // Check the page cache too: readers get its copy, which may differ from the disk's.
         let disk = store.data().read_direct(ino, at, size);
         let memory = store.data().read(ino, at, size);
@@ -282,14 +287,13 @@ fn len_within(size: Option<u64>, extent: u64) -> u32 {
 /// a job writes meanwhile (`damage.watch`) are left alone.  Those whose checksum is only in doubt
 /// after a crash are accepted as they are if no peer exists, or none has offered a copy in time.
 async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome> {
-    let (store, (ino, extent)) = (&consensus.store, at);
+    let store = &consensus.store;
+    let (ino, extent) = at;
     let paused = pause(store, ino).await?;
     block_in_place(|| store.recreate_missing(ino, paused.size.unwrap_or(0)))?;
     store.damage.watch(at);
-    let (after, len) = (
-        applied_index(store).max(store.visible_index()),
-        len_within(paused.size, extent),
-    );
+    let after = applied_index(store).max(store.visible_index());
+    let len = len_within(paused.size, extent);
     // The file's queue continues meanwhile, since a failing disk can take long.
     drop(paused);
     let mut local = block_in_place(|| examine(store, at, len))?;
@@ -317,7 +321,9 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
         sums: local.hashes.clone(),
     }];
     let fetch = Fetch { after, extents };
-    let (mut last, mut answered, mut replies) = (no_source(), vec![consensus.id()], Vec::new());
+    let mut last = no_source();
+    let mut answered = vec![consensus.id()];
+    let mut replies = Vec::new();
     let mut is_behind = false;
     for node in consensus.peers.sources() {
         let blocks = match request(consensus, node, PeerMsg::Fetch(fetch.clone())).await {
@@ -431,8 +437,11 @@ fn write_data(
     checksums: &mut Vec<(u64, u32)>,
 ) -> io::Result<RepairOutcome> {
     let reply = local.split_reply(blocks)?;
-    let (data, written) = (store.data(), store.damage.written(at));
-    let (mut is_repaired, mut is_complete, mut failed) = (false, true, None);
+    let data = store.data();
+    let written = store.damage.written(at);
+    let mut is_repaired = false;
+    let mut is_complete = true;
+    let mut failed = None;
     for (n, ((state, received), recorded)) in reply.iter().zip(&local.recorded).enumerate() {
         if !local.suspect.contains(&n) {
             continue;
@@ -441,7 +450,8 @@ fn write_data(
             is_complete = false;
             continue;
         }
-        let (at, size) = (extent * EXTENT_BYTES + n as u64 * BLOCK, local.block_len(n));
+        let at = extent * EXTENT_BYTES + n as u64 * BLOCK;
+        let size = local.block_len(n);
         let own = || io::Result::Ok(block_checksum(&data.read_direct(ino, at, size)?));
         let is_own = match state {
             // The peer's block is corrupt, but its recorded checksum confirms the local block.

@@ -65,7 +65,8 @@ pub async fn watch_peers(consensus: Consensus) {
 /// Returns when the leader has reported that this node's state digest differs from the majority's,
 /// that still holds after it is recomputed, and the cluster can spare this node.
 pub(super) async fn wait_diverged(consensus: &Consensus) {
-    let (peers, meta) = (&consensus.peers, consensus.store.meta());
+    let peers = &consensus.peers;
+    let meta = consensus.store.meta();
     loop {
         peers.diverged.notified().await;
         if let Err(e) = block_in_place(|| meta.recompute_digest()) {

@@ -125,7 +125,8 @@ async fn retry(mut operation: impl FnMut() -> io::Result<()>) {
 /// disk that it is complete, and the last entry whose writes the data may include (`upto`).
 async fn resync(consensus: &Consensus, progress: &Progress) {
     let mut logged = String::new();
-    let (mut attempt, mut pause) = (0, PAUSE_MIN / 2);
+    let mut attempt = 0;
+    let mut pause = PAUSE_MIN / 2;
     let _ = timeout(PAUSE_MIN, wait_for_source(consensus)).await;
     let upto = loop {
         let transfer = async {
@@ -157,7 +158,9 @@ async fn resync(consensus: &Consensus, progress: &Progress) {
 /// Stands for election while the source lags and there is no leader, since this node may have the
 /// newest log.  Transfers leadership once a source has caught up.  Never returns.
 async fn lead_lagging_source(consensus: &Consensus) {
-    let (raft, peers, store) = (&consensus.raft, &consensus.peers, &consensus.store);
+    let raft = &consensus.raft;
+    let peers = &consensus.peers;
+    let store = &consensus.store;
     let has_caught_up = |node| Some(peers.applied(node)) >= store.checkpointed().index();
     let mut leaderless = Duration::ZERO;
     loop {
@@ -183,7 +186,8 @@ async fn lead_lagging_source(consensus: &Consensus) {
 async fn wait_for_source(consensus: &Consensus) {
     let peers = &consensus.peers;
     loop {
-        let (sources, metrics) = (peers.sources(), consensus.metrics());
+        let sources = peers.sources();
+        let metrics = consensus.metrics();
         let is_retained = metrics.last_log_index > Some(peers.compaction_index());
         let is_suitable = |node| is_retained || metrics.current_leader == Some(node);
         if sources.into_iter().any(is_suitable) {
@@ -207,8 +211,11 @@ async fn transfer_metadata(consensus: &Consensus, attempt: usize) -> io::Result<
     let node = sources.get(attempt % sources.len().max(1));
     let node = *node.ok_or_else(no_source)?;
     let new = block_in_place(|| consensus.store.new_meta()).map_err(io::Error::other)?;
-    let (mut snapshot, mut from, mut tries) = (None, Vec::new(), 0);
-    let (mut parts, mut bytes) = (Vec::<Bytes>::new(), 0);
+    let mut snapshot = None;
+    let mut from = Vec::new();
+    let mut tries = 0;
+    let mut parts = Vec::<Bytes>::new();
+    let mut bytes = 0;
     loop {
         let msg = PeerMsg::SnapshotRequest {
             snapshot,

@@ -105,7 +105,9 @@ impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let at = |n: &AtomicU64| n.load(Relaxed);
         let mib = |blocks: &AtomicU64| at(blocks).saturating_mul(BLOCK) >> 20;
-        let (files, done, total) = (at(&self.files), mib(&self.blocks), mib(&self.all_blocks));
+        let files = at(&self.files);
+        let done = mib(&self.blocks);
+        let total = mib(&self.all_blocks);
         let is_full = at(&self.blocks) < at(&self.full_at);
         match at(&self.all_files) {
             0 if is_full => write!(f, "{RESYNC_DISK_FULL}: no room for the metadata"),
@@ -345,7 +347,8 @@ impl<'a> DataTransfer<'a> {
     /// Collects the next request's extents of outdated files, with the hashes of the local blocks,
     /// and zeroes the holes between them.  Empty when everything has been requested.
     fn next_extents(&mut self) -> io::Result<Vec<RequestedExtent>> {
-        let (mut requested, mut bytes) = (Vec::new(), 0);
+        let mut requested = Vec::new();
+        let mut bytes = 0;
         while bytes < FETCH_BYTES_MAX && requested.len() < EXTENTS_MAX {
             let Some(mut file) = self.next_file()? else {
                 break;
@@ -366,9 +369,10 @@ impl<'a> DataTransfer<'a> {
                 break;
             }
             self.punch_hole(&file, offset)?;
-            let (sums, own) = match file.exists {
-                true => self.read_local(file.ino, offset, len),
-                false => Default::default(),
+            let (sums, own) = if file.exists {
+                self.read_local(file.ino, offset, len)
+            } else {
+                Default::default()
             };
             requested.push(RequestedExtent {
                 extent: ExtentRequest {
@@ -383,7 +387,8 @@ impl<'a> DataTransfer<'a> {
                 bitmap,
             });
             bytes += len;
-            (file.extent, file.done) = (extent + 1, offset + len);
+            file.extent = extent + 1;
+            file.done = offset + len;
             self.files.push_front(file);
         }
         Ok(requested)
@@ -416,9 +421,12 @@ impl<'a> DataTransfer<'a> {
         let page = file::list(&self.new.read(), from, INODES)?;
         self.next = page.next;
         let old = self.store.meta().read();
-        let (mut files, mut blocks_same, mut same) = (page.others, 0, Vec::new());
+        let mut files = page.others;
+        let mut blocks_same = 0;
+        let mut same = Vec::new();
         for (ino, inode) in page.files {
-            let (size, blocks) = (inode.size(), inode.contents_blocks());
+            let size = inode.size();
+            let blocks = inode.contents_blocks();
             if self.is_current(&old, ino, &inode) {
                 files += 1;
                 blocks_same += blocks;
@@ -456,9 +464,10 @@ impl<'a> DataTransfer<'a> {
 
     /// Writes the checksums collected in memory to the new database, if over `threshold` bytes.
     fn commit_checksums(&self, threshold: usize) -> io::Result<()> {
-        match self.new.overlay_bytes() > threshold && self.new.freeze() {
-            true => self.new.commit_frozen().map_err(io::Error::other),
-            false => Ok(()),
+        if self.new.overlay_bytes() > threshold && self.new.freeze() {
+            self.new.commit_frozen().map_err(io::Error::other)
+        } else {
+            Ok(())
         }
     }
 
@@ -533,9 +542,10 @@ impl<'a> DataTransfer<'a> {
         if !bytes.is_empty() {
             return Err(invalid("reply is too long"));
         }
-        let limit = match self.is_busy {
-            true => SYNC_BYTES_BUSY,
-            false => SYNC_BYTES,
+        let limit = if self.is_busy {
+            SYNC_BYTES_BUSY
+        } else {
+            SYNC_BYTES
         };
         if self.unsynced_bytes >= limit
             || self.unsynced_files >= Tunable::ResyncSyncFiles.or(SYNC_FILES)
@@ -553,13 +563,16 @@ impl<'a> DataTransfer<'a> {
         states: &[Block],
         bytes: &mut Bytes,
     ) -> io::Result<()> {
-        let (store, ino) = (self.store, requested.extent.ino);
-        let (data, mut checksums) = (store.data(), Vec::with_capacity(states.len()));
+        let store = self.store;
+        let ino = requested.extent.ino;
+        let data = store.data();
+        let mut checksums = Vec::with_capacity(states.len());
         let len = u64::from(requested.extent.len);
         if states.len() as u64 != len.div_ceil(BLOCK) {
             return Err(invalid("reply is too short"));
         }
-        let (first, mut at) = (requested.extent.extent * EXTENT_BLOCKS, 0);
+        let first = requested.extent.extent * EXTENT_BLOCKS;
+        let mut at = 0;
         while let Some(state) = states.get(at as usize) {
             let rest = states.iter().skip(at as usize);
             let next = at + rest.take_while(|other| *other == state).count() as u64;
@@ -616,7 +629,8 @@ impl<'a> DataTransfer<'a> {
     /// Preallocates each run of blocks that the extent's bitmap marks as allocated, even if they
     /// are zero, so that later writes to them cannot run out of space.
     fn reserve(&self, requested: &RequestedExtent) -> io::Result<()> {
-        let (data, extent) = (self.store.data(), &requested.extent);
+        let data = self.store.data();
+        let extent = &requested.extent;
         let mut at = 0;
         while at < EXTENT_BLOCKS {
             let state = requested.bitmap.has(at);
@@ -640,7 +654,8 @@ impl<'a> DataTransfer<'a> {
             fatal!(e, "resync");
         }
         data.queue_unlink(data.unlink(&dirty.dead));
-        (self.unsynced_bytes, self.unsynced_files) = (0, 0);
+        self.unsynced_bytes = 0;
+        self.unsynced_files = 0;
     }
 }
 
@@ -656,7 +671,8 @@ async fn fetch_blocks(consensus: &Consensus, number: usize, fetch: Fetch) -> (Bl
         .into_iter()
         .take_while(has_caught_up);
     let first = number % ready.count().max(1);
-    let (mut attempt, mut tried) = (first, 0);
+    let mut attempt = first;
+    let mut tried = 0;
     loop {
         let sources = consensus.peers.sources();
         if let Some(node) = sources.get(attempt % sources.len().max(1)) {

@@ -73,7 +73,8 @@ impl LastScrub {
 /// Task: once per interval reads all file data, then the metadata and the Raft log, to find
 /// corruption.  After a restart it continues where it was.
 pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>, last: LastScrub) {
-    let (store, conf) = (&*store, &conf);
+    let store = &*store;
+    let conf = &conf;
     // A pass before init or join would count for files that it has never seen.
     if store.identity().cluster.is_empty() {
         return;
@@ -124,13 +125,14 @@ pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>, last: LastScr
 /// and the log: those have no saved position, so frequent restarts could prevent that forever.
 fn begin_if_due(last: Progress, now: u64, interval: Duration) -> Progress {
     let is_due = last.began == 0 || now.abs_diff(last.began) >= interval.as_secs();
-    match is_due && !matches!(last.stage, Stage::Files(..)) {
-        true => Progress {
+    if is_due && !matches!(last.stage, Stage::Files(..)) {
+        Progress {
             began: now,
             stage: Stage::Files(InodeNo(0), 0),
             ..last
-        },
-        false => last,
+        }
+    } else {
+        last
     }
 }
 
@@ -241,10 +243,12 @@ fn next_ino(store: &Store) -> u64 {
 
 /// Verifies the Raft log at the configured rate; lagging peers and the next start depend on it.
 async fn scrub_log(store: &Store, conf: &watch::Receiver<Conf>) {
-    let (mut after, mut at) = (SegmentId::default(), SegmentId::default());
+    let mut after = SegmentId::default();
+    let mut at = SegmentId::default();
     let mut from = ScrubPos::default();
     while let Some((segment, last)) = store.log().next_segment(after) {
-        let (id, started) = (segment.id(), Instant::now());
+        let id = segment.id();
+        let started = Instant::now();
         if std::mem::replace(&mut at, id) != id {
             from = ScrubPos::default();
         }
@@ -269,7 +273,8 @@ async fn scrub_log(store: &Store, conf: &watch::Receiver<Conf>) {
 /// as long as it reads.  False if it has lost the one read transaction (the export), as to a peer.
 async fn scrub_metadata(store: &Store) -> bool {
     let meta = store.meta();
-    let (mut scan, mut is_open) = (MetaScan::default(), meta.begin_export(SCRUB_EXPORT));
+    let mut scan = MetaScan::default();
+    let mut is_open = meta.begin_export(SCRUB_EXPORT);
     while let Ok(true) = is_open {
         let started = Instant::now();
         is_open = block_in_place(|| scan.advance(meta, started));
@@ -345,22 +350,27 @@ async fn wait_for_schedule(conf: &watch::Receiver<Conf>) -> u64 {
 
 /// Whether `hour` is in the range `hours`, which may wrap past midnight.  None means always.
 fn is_within(hours: Option<(u64, u64)>, hour: u64) -> bool {
-    hours.is_none_or(|(begin, end)| match begin <= end {
-        true => (begin..end).contains(&hour),
-        false => hour >= begin || hour < end,
+    hours.is_none_or(|(begin, end)| {
+        if begin <= end {
+            (begin..end).contains(&hour)
+        } else {
+            hour >= begin || hour < end
+        }
     })
 }
 
 /// Verifies one extent, unless a job writes it meanwhile; queues it for repair if damaged, and adds
 /// missing checksums.  Returns the bytes read and the approximate size of the new checksums.
 async fn scrub_extent(store: &Store, ino: InodeNo, extent: u64) -> io::Result<(u64, usize)> {
-    let (at, len) = ((ino, extent), u64::from(extent_len(store, ino, extent)?));
+    let at = (ino, extent);
+    let len = u64::from(extent_len(store, ino, extent)?);
     if len == 0 {
         return Ok((0, 0));
     }
     let may_have_garbage = may_have_garbage(store);
     store.damage.begin_scrub(at);
-    let (offset, count) = (extent * EXTENT_BYTES, len.div_ceil(BLOCK));
+    let offset = extent * EXTENT_BYTES;
+    let count = len.div_ceil(BLOCK);
     let read = block_in_place(|| {
         let recorded = store.checksums(ino, offset / BLOCK, count)?;
         let bytes = store.data().read_direct(ino, offset, len as usize);
@@ -384,7 +394,8 @@ async fn scrub_extent(store: &Store, ino: InodeNo, extent: u64) -> io::Result<(u
     let mut is_new = false;
     for (block, recorded) in bytes.chunks(BLOCK as usize).zip(&mut recorded) {
         if *recorded == UNKNOWN && block.iter().any(|byte| *byte != 0) {
-            (*recorded, is_new) = (block_checksum(block), true);
+            *recorded = block_checksum(block);
+            is_new = true;
         }
     }
     if !is_new {

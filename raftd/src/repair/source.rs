@@ -73,7 +73,9 @@ fn ok_or_warn<T>(result: Result<T, impl Display>) -> Option<T> {
 /// retained, but the purge of any committed entry may already be decided, so this first waits until
 /// the current commit index is applied.
 async fn begin_export(consensus: &Consensus, to: NodeId) -> Option<u64> {
-    let (raft, leases, store) = (&consensus.raft, &consensus.leases, &consensus.store);
+    let raft = &consensus.raft;
+    let leases = &consensus.leases;
+    let store = &consensus.store;
     consensus.peers.note_resync_served(to);
     let index = read_index::read_index(raft, leases).await.unwrap_or(0);
     wait_applied(store, index.max(store.committed()))
@@ -90,7 +92,8 @@ async fn begin_export(consensus: &Consensus, to: NodeId) -> Option<u64> {
 /// (4 bytes each, little-endian), its key and its value.  None if the export is closed.
 fn pack(meta: &Meta, export: u64, from: &[u8]) -> Result<Option<Records>, MetaError> {
     let limit = Tunable::ExportPartBytes.or(PART_BYTES);
-    let (mut records, mut next) = (Vec::with_capacity(limit), None);
+    let mut records = Vec::with_capacity(limit);
+    let mut next = None;
     let is_open = meta.read_export(export, from, |key, value| {
         if !records.is_empty() && records.len() + key.len() + value.len() > limit {
             next = Some(key.to_vec());
@@ -115,7 +118,8 @@ pub fn unpack(mut bytes: &[u8]) -> Option<Vec<(&[u8], &[u8])>> {
     let mut records = Vec::new();
     while !bytes.is_empty() {
         let mut lens = bytes.split_off(..8)?;
-        let (key, value) = (lens.get_u32_le() as usize, lens.get_u32_le() as usize);
+        let key = lens.get_u32_le() as usize;
+        let value = lens.get_u32_le() as usize;
         records.push((bytes.split_off(..key)?, bytes.split_off(..value)?));
     }
     Some(records)
@@ -131,7 +135,8 @@ pub async fn serve_blocks(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
         return None;
     }
     let read = spawn_blocking(move || {
-        let (mut states, mut bytes) = (Vec::new(), Vec::new());
+        let mut states = Vec::new();
+        let mut bytes = Vec::new();
         for extent in &fetch.extents {
             states.push(read_extent(&store, extent, &mut bytes)?);
         }
@@ -162,7 +167,8 @@ fn read_extent(
     extent: &ExtentRequest,
     bytes: &mut Vec<u8>,
 ) -> io::Result<Vec<Block>> {
-    let (ino, len) = (extent.ino, extent.len as usize);
+    let ino = extent.ino;
+    let len = extent.len as usize;
     // Read whole blocks: the file may have grown, and a checksum covers the entire block.
     let aligned_len = len.next_multiple_of(BLOCK as usize);
     let offset = extent.extent.saturating_mul(EXTENT_BYTES);
@@ -208,16 +214,18 @@ fn read_extent(
         let block = block.get(..rest).unwrap_or(block);
         let peer_hash = extent.sums.get(n);
         let is_same = peer_hash.is_some_and(|hash| *hash == block_hash(block));
-        states.push(match block.iter().all(|byte| *byte == 0) {
+        states.push(if is_same && (is_intact || recorded == UNVERIFIED) {
             // Two disks do not corrupt a block in the same way, so a match verifies it.
-            _ if is_same && (is_intact || recorded == UNVERIFIED) => Block::Same,
-            _ if !is_intact => Block::Corrupt(recorded),
-            true => Block::Zeros,
-            false if may_have_garbage && recorded == UNKNOWN => Block::Corrupt(UNKNOWN),
-            false => {
-                bytes.extend_from_slice(block);
-                Block::Included
-            }
+            Block::Same
+        } else if !is_intact {
+            Block::Corrupt(recorded)
+        } else if block.iter().all(|byte| *byte == 0) {
+            Block::Zeros
+        } else if may_have_garbage && recorded == UNKNOWN {
+            Block::Corrupt(UNKNOWN)
+        } else {
+            bytes.extend_from_slice(block);
+            Block::Included
         });
     }
     let is_damaged = |state: &Block| matches!(*state, Block::Corrupt(sum) if sum != UNKNOWN);

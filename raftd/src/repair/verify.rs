@@ -142,7 +142,8 @@ impl Verify {
         let paths = spawn_blocking(move || path::of(store.meta(), &inodes));
         let paths = paths.await.unwrap_or_default();
         for (key, nodes) in self.recorded.values() {
-            let (nodes, what) = (nodes.clone(), describe_key(&self.consensus.store, key));
+            let nodes = nodes.clone();
+            let what = describe_key(&self.consensus.store, key);
             let reply = CtlRep::Difference(CtlDifference { nodes, what });
             let _ = self.client.send(reply).await;
             if let Some(path) = owner_of(&self.consensus.store, key).and_then(|ino| paths.get(&ino))
@@ -192,7 +193,8 @@ impl Verify {
     /// differs or the local data are corrupt, key by key.  A checksum failure is recorded at once,
     /// another difference only if it persists.  Returns the start of the next range.
     async fn compare(&mut self, from: Vec<u8>) -> Result<Option<Vec<u8>>, MetaError> {
-        let (store, node) = (self.consensus.store.clone(), self.consensus.id());
+        let store = self.consensus.store.clone();
+        let node = self.consensus.id();
         let start = from.clone();
         let read = spawn_blocking(move || read_range(&store, node, &start, END, 1));
         let part = read.await.map_err(io::Error::other)??;
@@ -256,7 +258,8 @@ impl Verify {
     ) -> BTreeMap<NodeId, RangeDigest> {
         let mut requests = JoinSet::new();
         for node in nodes {
-            let (consensus, range) = (self.consensus.clone(), range.clone());
+            let consensus = self.consensus.clone();
+            let range = range.clone();
             requests.spawn(async move { (node, request(&consensus, node, range).await) });
         }
         let mut answers = BTreeMap::new();
@@ -297,7 +300,8 @@ impl Verify {
         }
         let mut range = range_of(&key);
         range.each = true;
-        let (mut last, mut stable_rounds) = (BTreeMap::new(), 0);
+        let mut last = BTreeMap::new();
+        let mut stable_rounds = 0;
         for _ in 0..ROUNDS {
             let answers = self.request_all(self.nodes.clone(), &range).await;
             let applied = answers.values().map(|digest| digest.applied).max();

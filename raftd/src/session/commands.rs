@@ -203,9 +203,10 @@ impl CommandLocks {
         for (ino, lock, is_held) in self.of_session(session) {
             // A waiter may have been granted the lock without knowing it.
             let claimed_by = now().saturating_add(CLAIM_LIMIT);
-            let until = match is_held {
-                true => self.ended_by(&lock, self.locks.lease.length()),
-                false => Duration::ZERO,
+            let until = if is_held {
+                self.ended_by(&lock, self.locks.lease.length())
+            } else {
+                Duration::ZERO
             };
             match lock.owner.id {
                 HOOK_OWNER => self.adopt(ino, &lock, until, false),
@@ -279,9 +280,10 @@ impl CommandLocks {
                 entry.ended_by = Duration::ZERO;
                 entry.is_lost()
             });
-        match is_lost {
-            true => done(0, Err(FsError::Io)),
-            false => self.locks.resume_wait(claim.locker, ino, done),
+        if is_lost {
+            done(0, Err(FsError::Io));
+        } else {
+            self.locks.resume_wait(claim.locker, ino, done);
         }
     }
 

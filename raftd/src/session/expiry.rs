@@ -278,8 +278,10 @@ pub fn dead_after() -> Duration {
 /// The task that, on the leader, expires the locks, delegations and sessions of unresponsive nodes.
 pub async fn expire(raft: Raft, leases: Arc<Leases>, liveness: Arc<Liveness>) {
     let peers = &leases.peers;
-    let (meta, me) = (peers.me.store.meta(), peers.me.node);
-    let (dead_after, applied) = (dead_after(), |node| peers.applied(node));
+    let meta = peers.me.store.meta();
+    let me = peers.me.node;
+    let dead_after = dead_after();
+    let applied = |node| peers.applied(node);
     loop {
         tick(TICK).await;
         // A leader that is cut off keeps its role.  Its decisions are final, so they would take
@@ -458,9 +460,10 @@ fn dead_sessions(
 /// Whether a peer is presumed dead: it has been down for longer than `after`, or the entries that
 /// it lacks are purged.  A live peer is spared if the log still continues its own (`has_log`).
 fn is_presumed_dead(view: &PeerView, has_log: bool, after: Duration) -> bool {
-    match view.up {
-        true => view.needs_resync && !has_log,
-        false => view.needs_resync || view.since > after,
+    if view.up {
+        view.needs_resync && !has_log
+    } else {
+        view.needs_resync || view.since > after
     }
 }
 
@@ -492,7 +495,9 @@ mod tests {
 
     #[test]
     fn each_session_has_its_own_lease_length() {
-        let [short, long, ever] = [5 * S, 100 * S, Duration::MAX];
+        let short = 5 * S;
+        let long = 100 * S;
+        let ever = Duration::MAX;
         let sessions = [(2, short), (3, long), (4, ever)];
         let [short, long, ever] = sessions.map(|(node, lease)| session(NodeId(node), lease));
         let mut table = Renewals::default();
@@ -509,7 +514,8 @@ mod tests {
 
     #[test]
     fn a_lost_expiry_is_proposed_again_although_the_node_is_back() {
-        let (id, record) = (SessionId(7), session(NodeId(2), 5 * S));
+        let id = SessionId(7);
+        let record = session(NodeId(2), 5 * S);
         let mut table = Renewals::default();
         assert!(table.expires_locks(id, &record, S, 8 * S));
         table.last_contact.insert(record.node, 13 * S);
@@ -518,7 +524,8 @@ mod tests {
 
     #[test]
     fn a_global_delegation_is_revoked_only_if_wanted() {
-        let (liveness, node) = (Liveness::default(), NodeId(2));
+        let liveness = Liveness::default();
+        let node = NodeId(2);
         liveness.table.lock().last_contact.insert(node, 100 * S);
         let delegation = delegation_of(InodeSet::all());
         let revokes = |at| liveness.table.lock().revokes(&delegation, node, S, at * S);
@@ -542,7 +549,8 @@ mod tests {
 
     #[test]
     fn a_holder_is_stalled_only_while_it_is_awaited_and_applies_nothing() {
-        let (mut table, node) = (Renewals::default(), NodeId(2));
+        let mut table = Renewals::default();
+        let node = NodeId(2);
         let mut is_stalled = |applied, wanted: u32, at: u32| {
             table.wanted.insert(node, wanted * S);
             table.checked_at = at * S;
@@ -560,7 +568,9 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("dfsd-expiry-{}", std::process::id()));
         std::fs::create_dir(&dir).unwrap();
         let meta = Meta::open(&dir, 1 << 20).unwrap();
-        let (me, holder, held) = (NodeId(1), NodeId(2), delegation_of(InodeSet::default()));
+        let me = NodeId(1);
+        let holder = NodeId(2);
+        let held = delegation_of(InodeSet::default());
         let mut tx = meta.write();
         tx.save(
             &key(SESSION, held.session.0),
@@ -585,7 +595,9 @@ mod tests {
 
     #[test]
     fn no_renewal_during_an_eviction() {
-        let (liveness, session, node) = (Liveness::default(), SessionId(7), NodeId(2));
+        let liveness = Liveness::default();
+        let session = SessionId(7);
+        let node = NodeId(2);
         let at = |s: u32, is_dead| liveness.table.lock().evicts(session, node, is_dead, s * S);
         assert!(!at(111, false));
         assert!(liveness.renew(node));
@@ -624,7 +636,8 @@ mod tests {
     #[test]
     fn a_new_or_stalled_leader_waits_a_full_lease() {
         let node = NodeId(2);
-        let (id, next) = (SessionId(7), SessionId(8));
+        let id = SessionId(7);
+        let next = SessionId(8);
         let ten = &session(node, 10 * S);
         let mut table = Renewals::default();
         let since = table.begin_check(1, 100 * S);

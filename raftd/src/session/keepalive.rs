@@ -91,7 +91,8 @@ pub async fn probe(
     let mut awaited = None;
     let mut renewal: Option<JoinHandle<_>> = None;
     loop {
-        let (sent, asked) = (SentAt::now(), boottime());
+        let sent = SentAt::now();
+        let asked = boottime();
         let deadline = Instant::now() + PROBE_TIMEOUT;
         let answer = read_barrier.index(deadline).await;
         awaited = awaited.or(answer.ok().map(|index| (index, sent, asked)));
@@ -127,9 +128,10 @@ pub async fn probe(
         let lost = last.elapsed() > LOST_AFTER;
         quorum.send_if_modified(|q| std::mem::replace(q, !lost) == lost);
         let is_returning = !*recovered.borrow() || !lease.is_valid();
-        let interval = match lost || answer.is_ok() && is_returning {
-            true => RECOVERY_INTERVAL,
-            false => PROBE_INTERVAL,
+        let interval = if lost || answer.is_ok() && is_returning {
+            RECOVERY_INTERVAL
+        } else {
+            PROBE_INTERVAL
         };
         tick(interval).await;
     }

@@ -78,7 +78,8 @@ pub struct Requester {
 impl Requester {
     /// dfsctl lock or a hook, registered as the client `mount`.
     pub fn command(mount: u64) -> Requester {
-        let (req, uid) = (ReqId(0), 0);
+        let req = ReqId(0);
+        let uid = 0;
         Requester { mount, req, uid }
     }
 }
@@ -248,7 +249,8 @@ impl Locks {
 
     /// Records the `waits` of `mount` as detached, and cancels those that are not repeated in time.
     fn detach(self: &Arc<Self>, mount: u64, waits: impl Iterator<Item = (InodeNo, Lock)>) {
-        let (locks, since) = (self.clone(), Instant::now());
+        let locks = self.clone();
+        let since = Instant::now();
         let detached = &mut self.table.lock().detached;
         detached.retain(|wait| wait.lock.owner.mount != mount);
         detached.extend(waits.map(|(ino, lock)| Detached { ino, lock, since }));
@@ -372,7 +374,8 @@ impl Locks {
         done: Done,
     ) {
         let mut options = ProposeOptions::awaited(NO_DEADLINE);
-        (options.client, options.awaited) = (client, awaited);
+        options.client = client;
+        options.awaited = awaited;
         self.proposer
             .propose(op, Bytes::new(), options, permit, done);
     }
@@ -422,20 +425,21 @@ impl Locks {
         let locks = self.clone();
         let resolved = move |index, outcome| locks.resolved(id, index, outcome);
         let request = lock_request;
-        let op = match uid != 0 {
-            true => Op::UserLock {
+        let op = if uid != 0 {
+            Op::UserLock {
                 ino,
                 mount,
                 request,
                 wait,
                 uid,
-            },
-            false => Op::Lock {
+            }
+        } else {
+            Op::Lock {
                 ino,
                 mount,
                 request,
                 wait,
-            },
+            }
         };
         // Propose under the table lock, so that a later reset or unregistration follows in the log.
         self.queue(op, (entry.client, true), permit, Box::new(resolved));
@@ -499,9 +503,10 @@ impl Locks {
         Ok(found.map_err(fs_error)?.map(|lock| LockInfo {
             range: lock.range,
             kind: lock.kind,
-            pid: match lock.owner.session == session {
-                true => lock.pid,
-                false => 0,
+            pid: if lock.owner.session == session {
+                lock.pid
+            } else {
+                0
             },
         }))
     }
@@ -520,7 +525,9 @@ impl Locks {
     /// Takes from lapsed sessions the locks that conflict with `request`, waiting up to `limit`.
     pub async fn contest(&self, ino: InodeNo, request: LockRequest, limit: Duration) {
         let is_needed = |session| {
-            let (v, mount, id) = (self.store.meta().read(), 0, request.owner);
+            let v = self.store.meta().read();
+            let mount = 0;
+            let id = request.owner;
             let wanted = request.lock(LockOwner { session, mount, id }, 0);
             let lapsed = lock::get(&v, ino).and_then(|all| lock::lapsed_rivals(&v, &all, &wanted));
             lapsed.is_ok_and(|sessions| !sessions.is_empty())

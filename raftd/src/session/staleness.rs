@@ -75,7 +75,8 @@ impl Uncertain {
     /// Finds the inodes of the transactions.  The known commits must have been applied.
     pub fn resolve(&self, meta: &Meta) {
         self.resolved.get_or_init(|| {
-            let (v, mut all) = (meta.read(), InodeSet::default());
+            let v = meta.read();
+            let mut all = InodeSet::default();
             for op in &self.transactions {
                 all.add(&InodeSet::touched(&v, op).unwrap_or_else(|_| InodeSet::all()));
             }

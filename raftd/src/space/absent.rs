@@ -71,10 +71,13 @@ pub async fn run(consensus: Consensus) {
 
 /// Acts on each node that has made no progress, and returns those that are down or behind now.
 async fn check(consensus: &Consensus, before: &Lags) -> MetaResult<Lags> {
-    let (meta, peers) = (consensus.store.meta(), &consensus.peers);
-    let (sessions, mut lags) = (session::sessions(&meta.read())?, Lags::new());
+    let meta = consensus.store.meta();
+    let peers = &consensus.peers;
+    let sessions = session::sessions(&meta.read())?;
+    let mut lags = Lags::new();
     for (session, session::SessionRecord { node, .. }) in sessions {
-        let (applied, is_up) = (peers.applied(node), consensus.is_up(node));
+        let applied = peers.applied(node);
+        let is_up = consensus.is_up(node);
         let is_current = is_up && applied >= peers.applied(consensus.id());
         if node == consensus.id() || is_current || session::is_evicted(&meta.read(), session)? {
             continue;

@@ -57,16 +57,20 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
     if consensus.store.is_witness() {
         return;
     }
-    let (mut reported, mut reported_files, mut proposed_pressure) = (None, None, None);
+    let mut reported = None;
+    let mut reported_files = None;
+    let mut proposed_pressure = None;
     let dir = consensus.store.dir();
     let mut detector = PressureDetector::new(block_in_place(|| Baseline::load(dir)));
     if let Err(e) = block_in_place(|| consensus.store.find_holes()) {
         log_warnx!("disk: {e}");
     }
     let mut overwrites = LimitReporter::default();
-    let (mut unallocated_log, mut next_pause) = (u64::MAX, Instant::now());
+    let mut unallocated_log = u64::MAX;
+    let mut next_pause = Instant::now();
     loop {
-        let (session, start) = (consensus.proposer.session(), traffic(&consensus));
+        let session = consensus.proposer.session();
+        let start = traffic(&consensus);
         // A new node is still creating its spare segments.  Later ones are mostly recycled.
         if unallocated_log > 0 {
             let now = block_in_place(|| consensus.store.log().unallocated());
@@ -115,7 +119,8 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
                 }
             }
             let mut mark = (active != was_active).then_some(Op::DiskPressure { node, active });
-            let (mut ops, Capacity { bytes, inodes }) = (Vec::new(), disk.capacity);
+            let mut ops = Vec::new();
+            let Capacity { bytes, inodes } = disk.capacity;
             // Report pressure before the capacity, and its end after it, so that the reduced
             // capacity never limits the cluster.
             ops.extend(mark.take_if(|_| active));
@@ -237,7 +242,9 @@ mod tests {
 
     #[test]
     fn only_changes_are_proposed() {
-        let (mut reporter, node, start) = (LimitReporter::default(), NodeId(1), Instant::now());
+        let mut reporter = LimitReporter::default();
+        let node = NodeId(1);
+        let start = Instant::now();
         let mut own = |second, written, applied: Option<u64>, blocks: Option<u64>| {
             let nodes = applied.map(|limit| (node, limit)).into_iter().collect();
             let budget = blocks.map(|n| n * BLOCK);

@@ -79,7 +79,8 @@ pub async fn advance_compaction_index(consensus: Consensus, log_limit: Arc<LogLi
         let is_much_logged = bytes.saturating_sub(written) >= scaled(ADVANCE_BYTES);
         let step = Tunable::CompactionEntries.or(ADVANCE_ENTRIES);
         if index >= now.saturating_add(step) || (index > now && is_much_logged) {
-            (written, proposed) = (bytes, index);
+            written = bytes;
+            proposed = index;
             log_debug!("log: compaction index {index}");
             // Use a short timeout: later, a peer may need those entries again.
             let op = Op::SetCompactionIndex { index };
@@ -132,7 +133,9 @@ impl RecentPeak {
     /// Adds a sample of a disk's capacity; returns the highest of this and the last PEAK_WINDOW.
     fn update(&mut self, capacity: u64, now: Instant) -> u64 {
         if now.duration_since(*self.since.get_or_insert(now)) >= PEAK_WINDOW {
-            (self.previous, self.current, self.since) = (self.current, 0, Some(now));
+            self.previous = self.current;
+            self.current = 0;
+            self.since = Some(now);
         }
         self.current = self.current.max(capacity);
         self.current.max(self.previous)
@@ -183,7 +186,8 @@ fn unneeded_index(
         lags.clear();
     }
     let mut is_stuck = |id: NodeId, index: u64| {
-        let (missing, entries) = (last.saturating_sub(index), last.saturating_sub(first));
+        let missing = last.saturating_sub(index);
+        let entries = last.saturating_sub(first);
         let lag = lags.entry(id).or_default();
         lag.is_stuck(missing, entries, Instant::now())
     };
@@ -217,7 +221,8 @@ fn unneeded_index(
 /// reported by a peer, or the index that all members have applied.  The latter needs no commit, so
 /// it also works when no disk has space for another entry.
 fn purgeable_index(consensus: &Consensus) -> u64 {
-    let (peers, m) = (&consensus.peers, consensus.metrics());
+    let peers = &consensus.peers;
+    let m = consensus.metrics();
     let committed = consensus.store.compaction_index();
     // Learners count too.
     let members = m.membership_config.nodes();
@@ -251,28 +256,35 @@ struct Retention {
 impl Retention {
     /// The index up to which to purge.  `has_limit` means that dfsd.conf sets a log limit.
     fn purge_index(&mut self, consensus: &Consensus, checkpoint: u64, has_limit: bool) -> u64 {
-        let (store, is_claimed) = (&consensus.store, consensus.store.account().is_log_claimed());
+        let store = &consensus.store;
+        let is_claimed = consensus.store.account().is_log_claimed();
         let is_stalled = is_claimed || store.log().stats().stalled;
         let index = checkpoint.min(purgeable_index(consensus));
         // A peer that advances without ending a stall must not prolong it.
         let has_advanced = index > self.index && index >= store.log().first_index() && !is_stalled;
         if index == checkpoint || has_advanced {
-            (self.index, self.since, self.has_ended) = (index, None, false);
+            self.index = index;
+            self.since = None;
+            self.has_ended = false;
         }
         let members = consensus.metrics().membership_config;
-        let views = (members.nodes()).filter_map(|(id, _)| consensus.peers.view(*id));
+        let views = members
+            .nodes()
+            .filter_map(|(id, _)| consensus.peers.view(*id));
         let live = Vec::from_iter(views.filter(|view| view.up));
         let has_resync = live.iter().any(|view| view.resync.is_some());
         if has_resync && self.has_ended {
-            (self.since, self.has_ended) = (None, false);
+            self.since = None;
+            self.has_ended = false;
         }
         // A configured limit and a resync are respected for as long as the log can be written.
         let lacks_space = is_stalled || store.log().stats().no_space && !has_limit && !has_resync;
         // A witness cannot serve a resync, so it keeps what no live data node has applied.
         let data_nodes = live.iter().filter(|view| !view.is_witness);
-        let forced = match store.is_witness() {
-            true => checkpoint.min(data_nodes.map(|view| view.applied).max().unwrap_or(0)),
-            false => checkpoint,
+        let forced = if store.is_witness() {
+            checkpoint.min(data_nodes.map(|view| view.applied).max().unwrap_or(0))
+        } else {
+            checkpoint
         };
         if !lacks_space || forced <= index {
             self.since = None;
@@ -290,9 +302,10 @@ impl Retention {
             log_warnx!("log: no space: no longer kept for the nodes that are behind");
             self.has_ended = true;
         }
-        match self.has_ended {
-            true => forced,
-            false => index,
+        if self.has_ended {
+            forced
+        } else {
+            index
         }
     }
 }
@@ -308,7 +321,8 @@ pub async fn purge(consensus: Consensus, conf: watch::Receiver<Conf>) {
         let checkpoint = checkpoints.borrow_and_update().index().unwrap_or(0);
         let has_limit = conf.borrow().log_limit != 0;
         let upto = retention.purge_index(&consensus, checkpoint, has_limit);
-        let (store, log) = (&consensus.store, consensus.store.log());
+        let store = &consensus.store;
+        let log = consensus.store.log();
         // Apply cannot see a request that comes after its last entry.
         if store.account().take_checkpoint_request(store.committed()) {
             store.trigger_checkpoint();
@@ -362,7 +376,8 @@ mod tests {
 
     #[test]
     fn a_live_peer_that_makes_no_progress() {
-        let (mut peer, start) = (PeerLag::default(), Instant::now());
+        let mut peer = PeerLag::default();
+        let start = Instant::now();
         let mut at = |s, missing| peer.is_stuck(missing, 1000, start + Duration::from_secs(s));
         assert!(!at(0, 900) && !at(60, 950));
         assert!(at(61, 999));
@@ -375,7 +390,8 @@ mod tests {
 
     #[test]
     fn a_disk_that_is_full_for_a_while() {
-        let (mut disk, start) = (RecentPeak::default(), Instant::now());
+        let mut disk = RecentPeak::default();
+        let start = Instant::now();
         assert_eq!(disk.update(8, start), 8);
         assert_eq!(disk.update(1, start + Duration::from_secs(1)), 8);
         assert_eq!(disk.update(9, start + PEAK_WINDOW / 2), 9);

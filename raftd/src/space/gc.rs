@@ -60,14 +60,15 @@ pub async fn run(consensus: Consensus, mut scheduler: Scheduler) {
         let may_recount = recounted.is_none_or(|at| at.elapsed() > RECOUNT_INTERVAL);
         let now = (consensus.store.committed(), may_recount);
         let leads = consensus.raft.is_leader();
-        let next = match leads && (idle_at != Some(now) || !copying.0.is_empty()) {
-            true => block_in_place(|| {
+        let next = if leads && (idle_at != Some(now) || !copying.0.is_empty()) {
+            block_in_place(|| {
                 let v = &consensus.store.meta().read();
                 let mut ops = due_ops(v, may_recount)?;
                 ops.extend(or_nothing(copying.next_op(v)));
                 Ok(ops)
-            }),
-            false => Ok(Vec::new()),
+            })
+        } else {
+            Ok(Vec::new())
         };
         if next.as_ref().is_ok_and(Vec::is_empty) {
             idle_at = leads.then_some(now);
@@ -151,7 +152,8 @@ fn due_ops(v: &View<'_>, may_recount: bool) -> Result<Vec<Op>, MetaError> {
 
 /// Drops the temporary snapshots that are unused or threaten a full disk, and purges dropped ones.
 fn snapshot_ops(v: &View<'_>) -> Result<Vec<Op>, MetaError> {
-    let (all, mut ops) = (snapshot::list(v)?, Vec::new());
+    let all = snapshot::list(v)?;
+    let mut ops = Vec::new();
     for s in all.iter().filter(|s| !s.is_dropped) {
         if s.kind == SnapshotKind::Temporary && snapshot::may_drop(v, s)? {
             ops.push(Op::DropSnapshot { id: s.id });

@@ -91,7 +91,8 @@ impl Measurement {
     /// than a fixed step, and by more than 1/50 of it or 1/8 of the free space, whichever is less.
     /// A drop by half of the `reserve`, the space kept free as a margin, always does.
     pub fn is_worth_reporting(&self, reported: Capacity) -> bool {
-        let (now, free) = (self.capacity, self.free);
+        let now = self.capacity;
+        let free = self.free;
         let moved = |reported: u64, now: u64, free: u64, step: u64| {
             reported.abs_diff(now) > step.max((reported / 50).min(free / 8))
         };
@@ -155,22 +156,26 @@ pub async fn measure_paused(
 /// Measures the disk while apply continues.  The usage is read before and after the free space, and
 /// the lower figure counts.  Also returns the bytes by which the capacity may thus be too low.
 fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(Measurement, u64)> {
-    let (meta, data) = (store.meta(), store.data());
+    let meta = store.meta();
+    let data = store.data();
     // A segment or a database is unlinked some time before its blocks are freed.
     let is_freeing =
         || store.log().stats().is_removing || meta.is_freeing() || !data.is_reclaimed();
     let overhead = store.overhead_bytes()?;
     // Apply changes the usage and the backlog together, under the lock that this view holds.
     let view = meta.read();
-    let (before, limits) = (superblock::load(&view)?, overwrite::load(&view)?);
+    let before = superblock::load(&view)?;
+    let limits = overwrite::load(&view)?;
     let backlog = store.account().backlog();
-    let (files, is_stalled) = (file_limit::load(&view)?, store.queues().failure().is_some());
+    let files = file_limit::load(&view)?;
+    let is_stalled = store.queues().failure().is_some();
     // A stalled node takes no checkpoint.
     let dead_files = u64::from(!is_stalled) * store.account().dead_files();
     drop(view);
     let map = meta.space()?;
     let was_freeing = is_freeing() || backlog.cut > 0;
-    let (written, holes) = (data.written(), store.holes());
+    let written = data.written();
+    let holes = store.holes();
     let (local, unsynced) = data.measure()?;
     let after = superblock::load(&meta.read())?;
     let last_backlog = store.account().backlog();

@@ -62,7 +62,10 @@ impl PressureDetector {
 
     /// Saves the baseline, if it differs enough from the saved one.  A failed save is repeated.
     pub fn save(&mut self, dir: &Path) {
-        self.saved = (self.unsaved().filter(|now| now.save(dir).is_ok())).or(self.saved);
+        self.saved = self
+            .unsaved()
+            .filter(|now| now.save(dir).is_ok())
+            .or(self.saved);
     }
 
     fn unsaved(&self) -> Option<Baseline> {
@@ -125,9 +128,10 @@ impl PressureDetector {
         let has_lost = disk.is_exact && lost > scaled(PRESSURE_MARGIN);
         let is_short = disk.free.bytes < scaled(PRESSURE_ENDS);
         let continues = is_short && (lost > scaled(PRESSURE_MARGIN) / 2 || is_exhausted);
-        self.is_active = match was_active {
-            true => continues || disk.is_stalled || self.is_waiting(),
-            false => is_exhausted || has_lost && disk.free.bytes < scaled(PRESSURE_BEGINS),
+        self.is_active = if was_active {
+            continues || disk.is_stalled || self.is_waiting()
+        } else {
+            is_exhausted || has_lost && disk.free.bytes < scaled(PRESSURE_BEGINS)
         };
         self.is_active
     }
@@ -135,7 +139,9 @@ impl PressureDetector {
     /// Returns the baseline's `ours`.  With enough free space an inexact measurement may set it: one
     /// that is too low cannot cause false pressure.
     fn update_baseline(&mut self, disk: &Measurement, is_active: bool) -> u64 {
-        let (size, mut file_bytes, mut ours) = (disk.local.all, disk.file_bytes, disk.ours);
+        let size = disk.local.all;
+        let mut file_bytes = disk.file_bytes;
+        let mut ours = disk.ours;
         let old = self
             .baseline
             .or(self.saved.filter(|saved| is_close(saved.size, size)));
@@ -150,10 +156,8 @@ impl PressureDetector {
             let (last_ours, written, last_bytes) = last.unwrap_or((old.ours, 0, old.file_bytes));
             let copied = disk.budget.map_or(0, |_| disk.written - written);
             let freed = u64::from(!is_active) * last_bytes.saturating_sub(file_bytes);
-            (file_bytes, self.objects) = (
-                file_bytes.max(old.file_bytes),
-                self.objects.max(Some(objects)),
-            );
+            file_bytes = file_bytes.max(old.file_bytes);
+            self.objects = self.objects.max(Some(objects));
             let overhead = (file_bytes - old.file_bytes) / OVERHEAD_SHARE
                 + disk.objects.saturating_sub(objects) * BLOCK
                 + last_ours.saturating_sub(ours).min(copied + freed);
@@ -281,7 +285,8 @@ mod tests {
         let mut disk = with_free(500);
         let mut reported = Some(100);
         let found = (0..164).rev().find(|free| {
-            (disk.local.inodes_free, disk.file_limit) = (*free, Some(*free as i64 - 64));
+            disk.local.inodes_free = *free;
+            disk.file_limit = Some(*free as i64 - 64);
             reported = disk.next_file_limit(reported).unwrap_or(reported);
             has_inode_pressure(&disk, reported, false)
         });

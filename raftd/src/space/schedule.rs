@@ -139,16 +139,20 @@ impl Scheduler {
         let schedules = snapshot::schedules(v)?;
         let exists = |period: &u64| schedules.iter().any(|s| s.period == *period);
         self.schedules.retain(|period, _| exists(period));
-        let mut all = match schedules.is_empty() {
-            true => Vec::new(),
-            false => snapshot::list(v)?,
+        let mut all = if schedules.is_empty() {
+            Vec::new()
+        } else {
+            snapshot::list(v)?
         };
         all.retain(|s| !s.is_dropped && s.kind != SnapshotKind::Temporary);
         let counts = |s: &&Snapshot| s.kind.shares_limit(SnapshotKind::Named);
         let is_full = all.iter().filter(counts).count() >= SNAPSHOTS_MAX;
-        let (mut drop, mut take, mut due) = (None, None, Vec::new());
+        let mut drop = None;
+        let mut take = None;
+        let mut due = Vec::new();
         for Schedule { period, keep } in schedules {
-            let (kind, number) = (SnapshotKind::Scheduled { period }, now / period.max(1));
+            let kind = SnapshotKind::Scheduled { period };
+            let number = now / period.max(1);
             let own: Vec<&Snapshot> = all.iter().filter(|s| s.kind == kind).collect();
             let name = name(period, number);
             let is_needed = match own.last() {
@@ -179,7 +183,8 @@ impl Scheduler {
         if is_blocked && !status.is_blocked && leads {
             log_warnx!("{}", limit_message());
         }
-        (status.due, status.is_blocked) = (due, is_blocked);
+        status.due = due;
+        status.is_blocked = is_blocked;
         Ok(drop.or(take))
     }
 }

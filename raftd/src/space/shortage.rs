@@ -119,7 +119,9 @@ impl Shortage {
             return Ok(Some(Op::AnnounceDrops(ids)));
         }
         let is_due = |(id, since): (&u64, &Instant)| {
-            (graces.get(id)).is_some_and(|grace| since.elapsed().as_secs() >= *grace)
+            graces
+                .get(id)
+                .is_some_and(|grace| since.elapsed().as_secs() >= *grace)
         };
         if ids.is_empty() || !self.announced.iter().all(is_due) {
             return Ok(None);
@@ -164,7 +166,8 @@ fn choose(
     if is_enough(Kept::default()) || !is_enough(at_most) {
         return Ok(Vec::new());
     }
-    let (mut chosen, mut total) = (Vec::new(), Kept::default());
+    let mut chosen = Vec::new();
+    let mut total = Kept::default();
     for run in runs {
         let gain = run.frees(meta, run.snapshots.len())?;
         total.add(gain);
@@ -177,16 +180,20 @@ fn choose(
         return Ok(Vec::new());
     }
     // Spare the newest snapshots of each run, as far as the rest suffices.
-    let (mut victims, mut later) = (Vec::new(), Kept::default());
+    let mut victims = Vec::new();
+    let mut later = Kept::default();
     while let Some((mut run, mut gain)) = chosen.pop() {
         let others = sum(chosen.iter().map(|(_, gain)| *gain).chain([later]));
-        let (mut low, mut high) = (0, run.snapshots.len());
+        let mut low = 0;
+        let mut high = run.snapshots.len();
         while low < high {
             let count = low.midpoint(high);
             let less = run.frees(meta, count)?;
-            match is_enough(sum([others, less])) {
-                true => (high, gain) = (count, less),
-                false => low = count + 1,
+            if is_enough(sum([others, less])) {
+                high = count;
+                gain = less;
+            } else {
+                low = count + 1;
             }
         }
         later.add(gain);

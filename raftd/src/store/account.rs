@@ -143,7 +143,10 @@ impl Account {
         size: u64,
         measure: impl FnOnce() -> io::Result<Disk>,
     ) -> Option<u64> {
-        let (state, disk) = (*self.state.lock(), measure().ok()?);
+        let guard = self.state.lock();
+        let disk = measure().ok()?;
+        let state = *guard;
+        drop(guard);
         // sync(2) may be waiting for a write to a mount, so it gets all that is not known to be
         // promised, including one segment that is otherwise kept back.
         let (unknown, kept) = match state.blocked {
@@ -184,7 +187,8 @@ impl Account {
 
     pub(super) fn set_usage(&self, used: u64, capacity: u64) {
         let mut state = self.state.lock();
-        (state.used, state.capacity) = (used, capacity);
+        state.used = used;
+        state.capacity = capacity;
     }
 
     /// Enters a report of `capacity`, or with None notes that all reports have been applied.
@@ -206,7 +210,9 @@ impl Account {
     /// Whether a checkpoint must precede an entry with this `need`.
     pub fn urgency(&self, need: Need, disk: impl FnOnce() -> io::Result<Disk>) -> Option<Urgency> {
         let state = *self.state.lock();
-        let (frozen, current, dead_files) = (state.frozen, state.current, state.dead_files);
+        let frozen = state.frozen;
+        let current = state.current;
+        let dead_files = state.dead_files;
         let disk = state.backlog.subtract_from(disk().ok()?);
         let bytes = Use::Apply.available(disk);
         let inodes = disk.inodes_free.saturating_sub(inode_floor(disk) / 2);

@@ -179,7 +179,8 @@ impl Trigger {
 
     /// Requests a checkpoint, and returns its outcome.  That fails if the thread is not running.
     fn request(&self) -> oneshot::Receiver<bool> {
-        let ((done, outcome), mut state) = (oneshot::channel(), self.state.lock());
+        let (done, outcome) = oneshot::channel();
+        let mut state = self.state.lock();
         if state.running {
             state.waiting.push(done);
             self.wake.notify_one();
@@ -197,15 +198,19 @@ impl Trigger {
     /// Resets the counters for the next checkpoint.  Called between two entries.
     fn reset(&self) {
         let mut state = self.state.lock();
-        (state.entries, state.bytes, state.indirect) = (0, 0, 0);
-        (state.due, state.is_purge_due) = (false, false);
+        state.entries = 0;
+        state.bytes = 0;
+        state.indirect = 0;
+        state.due = false;
+        state.is_purge_due = false;
     }
 
     /// Lets writers have the disk for twice the time since `began`, unless a checkpoint is urgent.
     fn yield_disk(&self, began: &mut Instant) {
         let worked = began.elapsed();
         if worked >= UNLINK_SLICE {
-            let (state, pause) = (self.state.lock(), (2 * worked).min(UNLINK_PAUSE_MAX));
+            let state = self.state.lock();
+            let pause = (2 * worked).min(UNLINK_PAUSE_MAX);
             drop(
                 self.wake
                     .wait_timeout_while(state, pause, |s| !s.is_urgent()),
@@ -236,10 +241,12 @@ impl Trigger {
             }
             state = self.wake.wait_timeout(state, left).0;
         }
-        let kind = match state.stop {
-            true => Kind::Final,
-            false if state.is_purge_due && !state.is_urgent() => Kind::Background,
-            false => Kind::Regular,
+        let kind = if state.stop {
+            Kind::Final
+        } else if state.is_purge_due && !state.is_urgent() {
+            Kind::Background
+        } else {
+            Kind::Regular
         };
         (std::mem::take(&mut state.waiting), kind)
     }
@@ -253,7 +260,8 @@ pub struct Checkpoint {
 impl Checkpoint {
     pub fn start(store: Arc<Store>) -> io::Result<Checkpoint> {
         let mut state = store.trigger.state.lock();
-        (state.running, state.stop) = (true, false);
+        state.running = true;
+        state.stop = false;
         drop(state);
         let shared = store.clone();
         let thread = spawn_thread("checkpoint", move || run(&shared))?;
@@ -334,7 +342,9 @@ async fn await_checkpoint(store: &Store, is_optional: bool) -> bool {
 }
 
 fn run(store: &Store) {
-    let (mut last, mut result, mut released) = (Kind::Regular, true, Instant::now());
+    let mut last = Kind::Regular;
+    let mut result = true;
+    let mut released = Instant::now();
     let mut compactor = Compactor::default();
     loop {
         // The last checkpoint may have put off the release of memory, failed, or left dead files.
@@ -373,7 +383,8 @@ fn checkpoint(store: &Store, kind: Kind) -> bool {
     if store.queues.failure().is_some() {
         // The next applied entry makes the checkpoint due again.
         let mut state = store.trigger.state.lock();
-        (state.due, state.is_purge_due) = (false, false);
+        state.due = false;
+        state.is_purge_due = false;
         return false;
     }
     let position = at.clone();
@@ -402,10 +413,11 @@ fn checkpoint(store: &Store, kind: Kind) -> bool {
     }
     // Before `take_dirty`, so that the data of each checksum is synced.
     store.meta.freeze_also(meta::BLOCK_CHECKSUMS);
-    let dirty = match store.is_resyncing() {
+    let dirty = if store.is_resyncing() {
         // A resync must make its files durable itself: it does not wait for this checkpoint.
-        true => store.data.take_dead(),
-        false => store.data.take_dirty_upto(position.index().unwrap_or(0)),
+        store.data.take_dead()
+    } else {
+        store.data.take_dirty_upto(position.index().unwrap_or(0))
     };
     put_dead(&store.meta, &dirty.dead).unwrap_or_else(|e| store.exit_on_error(e, "checkpoint"));
     store.meta.freeze_also(DEAD);
@@ -441,7 +453,8 @@ fn checkpoint(store: &Store, kind: Kind) -> bool {
 /// Waits for the jobs up to `last`.  False if the disk refuses one, or raftd must stop.
 fn await_jobs(store: &Store, last: u64) -> bool {
     let began = Instant::now();
-    let (mut freed_at, mut is_logged) = (began, false);
+    let mut freed_at = began;
+    let mut is_logged = false;
     store.queues.wait_done(last, || {
         // Other files must not wait for the space that this checkpoint would free.
         if freed_at.elapsed() >= RETRY {
@@ -473,7 +486,8 @@ fn register(store: &Store, dirty: &DirtyFiles) -> bool {
 /// Unlinks the files of removed inodes.  Returns those to retry at the next checkpoint.  The account
 /// has `counted` files of this checkpoint.
 fn unlink(store: &Store, dead: &[InodeNo], kind: Kind, counted: &mut usize) -> Vec<InodeNo> {
-    let (mut left, mut began) = (Vec::new(), Instant::now());
+    let mut left = Vec::new();
+    let mut began = Instant::now();
     for ino in dead.chunks(1) {
         left.extend(store.data.unlink(ino));
         store.account().count_dead(-i64::from(*counted > 0));

@@ -53,9 +53,10 @@ pub(super) const SUM_LEN: usize = 4;
 
 /// Number of leading blocks of a file whose checksums are in the metadata record.
 pub fn in_record(ino: InodeNo) -> u64 {
-    match is_copy(ino) {
-        true => 0,
-        false => BLOCKS_WITHOUT_CHECKSUM_FILE,
+    if is_copy(ino) {
+        0
+    } else {
+        BLOCKS_WITHOUT_CHECKSUM_FILE
     }
 }
 
@@ -112,7 +113,8 @@ impl Edges {
 
 impl Store {
     pub(super) fn checksum_table(&self) -> ChecksumTable<'_> {
-        let (meta, data) = (&self.meta, &self.data);
+        let meta = &self.meta;
+        let data = &self.data;
         ChecksumTable { meta, data }
     }
 
@@ -241,7 +243,9 @@ impl Store {
                 .insert(op.ino(), self.visible_index());
         }
         let changed = op.changed_range(len)?;
-        let (ino, from, to) = (op.ino(), changed.start, changed.end);
+        let ino = op.ino();
+        let from = changed.start;
+        let to = changed.end;
         if from == to {
             return None;
         }
@@ -298,7 +302,8 @@ impl Store {
         bytes: &[u8],
     ) -> io::Result<()> {
         let Edges { from, to, .. } = edges;
-        let (ino, table) = (op.ino(), self.checksum_table());
+        let ino = op.ino();
+        let table = self.checksum_table();
         match op {
             DataOp::Write { offset, .. } => self.checksum_write(ino, &edges, *offset, bytes)?,
             DataOp::Spill { contents, .. } => {
@@ -393,7 +398,8 @@ impl ChecksumTable<'_> {
             let record = record.chunks(SUM_LEN).map(decode_sum);
             found.extend(record.skip(from as usize).take(count as usize));
         }
-        let (first, end) = (from.max(in_record(ino)), from.saturating_add(count));
+        let first = from.max(in_record(ino));
+        let end = from.saturating_add(count);
         if first < end && self.has_checksum_file(ino) {
             found.resize((first - from) as usize, UNKNOWN);
             let at = (first - in_record(ino)).saturating_mul(SUM_LEN as u64);
@@ -469,10 +475,8 @@ impl ChecksumTable<'_> {
         }
         if to > in_record(ino) && to < u64::MAX && self.has_checksum_file(ino) {
             let from = from.max(in_record(ino)) - in_record(ino);
-            let (at, end) = (
-                from * SUM_LEN as u64,
-                (to - in_record(ino)) * SUM_LEN as u64,
-            );
+            let at = from * SUM_LEN as u64;
+            let end = (to - in_record(ino)) * SUM_LEN as u64;
             let edges = [at / BLOCK, end / BLOCK];
             self.retry_unreadable(ino, edges, |file| self.data.zero(file, at, end - at))?;
         }

@@ -85,10 +85,12 @@ impl ChecksumTable<'_> {
     /// offset at a block boundary, or None if that file may be ahead.  Returns whether it has found
     /// corruption in the source that was not known.
     pub fn copy(&self, ino: InodeNo, source: Option<(InodeNo, u64)>, len: u64) -> io::Result<bool> {
-        let (found, mut is_corrupt) = (self.data.file_size(ino)?, false);
+        let found = self.data.file_size(ino)?;
+        let mut is_corrupt = false;
         if found.unwrap_or(0) == 0 {
             let count = len.div_ceil(BLOCK);
-            let (mut bytes, mut checksums) = (Vec::new(), vec![BAD; count as usize]);
+            let mut bytes = Vec::new();
+            let mut checksums = vec![BAD; count as usize];
             if let Some((from, offset)) = source.filter(|_| found.is_none()) {
                 checksums = self.checksums(from, offset / BLOCK, count)?;
                 checksums.resize(count as usize, UNKNOWN);
@@ -123,7 +125,8 @@ impl ChecksumTable<'_> {
                 read => read?,
             };
             let size = (len - bytes.len()).min(BLOCK as usize);
-            let (is_whole, is_intact) = (block.len() >= size, verify_blocks(&block, &[*sum]));
+            let is_whole = block.len() >= size;
+            let is_intact = verify_blocks(&block, &[*sum]);
             block.resize(size, 0);
             *sum = match *sum {
                 _ if !is_whole => BAD,
@@ -178,7 +181,8 @@ mod tests {
         fs::create_dir(dir.join("spare")).unwrap();
         fs::write(&journal, [&record[..], &crc.to_le_bytes()].concat()).unwrap();
 
-        let (store, from) = (open(), InodeNo(100));
+        let store = open();
+        let from = InodeNo(100);
         store.data.write(from, 0, &[7; BLOCK as usize]).unwrap();
         for (index, byte) in [(9, 0), (10, 7)] {
             let ino = InodeNo(COPY_BIT | index);

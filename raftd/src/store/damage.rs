@@ -108,7 +108,8 @@ impl DamageMap {
 
     /// The next due extent after `after`, round robin.  Otherwise the time when the first is due.
     pub fn next(&self, after: Option<ExtentId>) -> Result<ExtentId, Option<Instant>> {
-        let (extents, now) = (self.extents.lock(), Instant::now());
+        let extents = self.extents.lock();
+        let now = Instant::now();
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let mut all = extents.range((from, Bound::Unbounded)).chain(&*extents);
         match all.find(|(_, extent)| extent.due <= now) {
@@ -130,9 +131,10 @@ impl DamageMap {
     pub fn note_no_copy(&self, at: ExtentId, is_final: bool) {
         if let Some(extent) = self.extents.lock().get_mut(&at) {
             extent.has_no_source = is_final;
-            extent.failures = match is_final && extent.is_corrupt {
-                true => extent.failures.saturating_add(1),
-                false => 0,
+            extent.failures = if is_final && extent.is_corrupt {
+                extent.failures.saturating_add(1)
+            } else {
+                0
             };
             if extent.failures == FAILURES_MAX {
                 self.repaired.notify_waiters();
@@ -237,7 +239,8 @@ mod tests {
 
     #[test]
     fn an_extent_is_unrepairable_only_if_all_members_have_answered() {
-        let (damage, at) = (DamageMap::default(), (InodeNo(2), 0));
+        let damage = DamageMap::default();
+        let at = (InodeNo(2), 0);
         damage.report(at);
         damage.confirm(at);
         for is_final in [false, true, false] {

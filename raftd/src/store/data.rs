@@ -203,7 +203,8 @@ impl Data {
                 let len = bytes.len() as u64;
                 let range = offset..offset + len;
                 self.account_write(len)?;
-                let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
+                let guard = self.indirect.lock_file(ino);
+                let file = self.writable(ino)?;
                 guard.grow(&file, old_size, range.clone())?;
                 if range.end > old_size && self.allocates.load(Ordering::Relaxed) {
                     // Keep a nearly full XFS from allocating more.  The write reports any error.
@@ -212,7 +213,8 @@ impl Data {
                 return self.change(ino, &file, range, || guard.write(&file, offset, bytes));
             }
             DataOp::Truncate { ino, size } => {
-                let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
+                let guard = self.indirect.lock_file(ino);
+                let file = self.writable(ino)?;
                 guard.grow(&file, old_size, size..size)?;
                 self.change(ino, &file, size..size, || guard.truncate(&file, size))?;
             }
@@ -226,7 +228,8 @@ impl Data {
             } => {
                 // Grow now rather than in the Truncate that follows: growing may cut the file,
                 // which would free the reserved blocks.
-                let (file, end) = (self.writable(ino)?, offset + len);
+                let file = self.writable(ino)?;
+                let end = offset + len;
                 self.indirect
                     .lock_file(ino)
                     .grow(&file, old_size, end..end)?;
@@ -243,7 +246,8 @@ impl Data {
     /// Writes in place, without syncing.  Leaves a hole before `offset` if the file is shorter.
     pub fn write(&self, ino: InodeNo, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.account_write(bytes.len() as u64)?;
-        let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
+        let guard = self.indirect.lock_file(ino);
+        let file = self.writable(ino)?;
         let range = offset..offset + bytes.len() as u64;
         let write = || guard.write(&file, offset, bytes);
         self.change(ino, &file, range, write).map(drop)
@@ -252,33 +256,38 @@ impl Data {
     /// Overwrites corrupt data with the correct bytes.
     pub fn repair(&self, ino: InodeNo, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.account_write(bytes.len() as u64)?;
-        let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
+        let guard = self.indirect.lock_file(ino);
+        let file = self.writable(ino)?;
         let range = offset..offset + bytes.len() as u64;
         self.change(ino, &file, range, || guard.repair(&file, offset, bytes))
     }
 
     /// Zeroes the block at `offset`, even if the disk cannot read it.  Keeps the file's size.
     pub fn zero_block(&self, ino: InodeNo, offset: u64) -> io::Result<()> {
-        let (_guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
+        let _guard = self.indirect.lock_file(ino);
+        let file = self.writable(ino)?;
         let size = file.metadata()?.len();
         file.write_all_at(&[0; BLOCK as usize], offset)?;
-        match offset + BLOCK > size {
-            true => file.set_len(size),
-            false => Ok(()),
+        if offset + BLOCK > size {
+            file.set_len(size)
+        } else {
+            Ok(())
         }
     }
 
     /// Sets the size of the file.  An extension is a hole.
     pub fn truncate(&self, ino: InodeNo, size: u64) -> io::Result<()> {
-        let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
+        let guard = self.indirect.lock_file(ino);
+        let file = self.writable(ino)?;
         self.change(ino, &file, size..size, || guard.truncate(&file, size))
     }
 
     /// Truncates the file to `size` if it is longer.
     pub fn shorten(&self, ino: InodeNo, size: u64) -> io::Result<()> {
-        match fs::metadata(self.path(ino))?.len() > size {
-            true => self.truncate(ino, size),
-            false => Ok(()),
+        if fs::metadata(self.path(ino))?.len() > size {
+            self.truncate(ino, size)
+        } else {
+            Ok(())
         }
     }
 
@@ -289,14 +298,16 @@ impl Data {
 
     /// Zeroes a range, as far as it lies within the file, by punching a hole if possible.
     pub fn zero(&self, ino: InodeNo, offset: u64, len: u64) -> io::Result<()> {
-        let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
+        let guard = self.indirect.lock_file(ino);
+        let file = self.writable(ino)?;
         guard.save_ranges(&file, offset..offset.saturating_add(len))?;
         punch(&*file, offset, len).unwrap_or_else(|| write_zeros(&file, offset, len))
     }
 
     /// Frees a range that nothing reads any more, if the disk can punch holes.
     pub(super) fn free_range(&self, ino: InodeNo, range: Range<u64>) -> io::Result<()> {
-        let (guard, file) = (self.indirect.lock_file(ino), self.open_write(ino, false)?);
+        let guard = self.indirect.lock_file(ino);
+        let file = self.open_write(ino, false)?;
         guard.save_ranges(&file, range.clone())?;
         punch(&file, range.start, range.end - range.start).unwrap_or(Ok(()))
     }
@@ -330,16 +341,18 @@ impl Data {
     /// FFS, notes that a replay rewrites the file completely, which spares most writes a sync.
     pub fn spill(&self, ino: InodeNo, contents: &[u8]) -> io::Result<()> {
         self.account_write(contents.len() as u64)?;
-        let (guard, file) = (self.indirect.lock_file(ino), self.open_dirty(ino, true)?);
+        let guard = self.indirect.lock_file(ino);
+        let file = self.open_dirty(ino, true)?;
         if !orders_allocation() {
             let both = [ino, checksum_file(ino)];
             self.files.lock().dirty.spilled.extend(both);
         }
         guard.write(&file, 0, contents)?;
         // Truncate only if needed: ext4 flushes a file on close after it was truncated to zero.
-        match file.metadata()?.len() > contents.len() as u64 {
-            true => guard.truncate(&file, contents.len() as u64),
-            false => Ok(()),
+        if file.metadata()?.len() > contents.len() as u64 {
+            guard.truncate(&file, contents.len() as u64)
+        } else {
+            Ok(())
         }
     }
 
@@ -368,9 +381,10 @@ impl Data {
 
     /// Empties the checksum file of `ino`, before a resync replaces the file's data.
     pub fn clear_checksums(&self, ino: InodeNo) -> io::Result<()> {
-        match self.exists(checksum_file(ino)) {
-            true => self.truncate(checksum_file(ino), 0),
-            false => Ok(()),
+        if self.exists(checksum_file(ino)) {
+            self.truncate(checksum_file(ino), 0)
+        } else {
+            Ok(())
         }
     }
 
@@ -569,9 +583,10 @@ impl Data {
             evicted.push(files.open.remove(&oldest));
         }
         drop((files, evicted));
-        let found = match is_new {
-            true => Err(io::ErrorKind::NotFound.into()),
-            false => self.open_write(ino, false),
+        let found = if is_new {
+            Err(io::ErrorKind::NotFound.into())
+        } else {
+            self.open_write(ino, false)
         };
         let file = match found {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
@@ -583,7 +598,8 @@ impl Data {
             }
             other => other?,
         };
-        let (file, mut files) = (Arc::new(file), self.files.lock());
+        let file = Arc::new(file);
+        let mut files = self.files.lock();
         let open = OpenFile {
             file: file.clone(),
             used: files.uses,
@@ -646,7 +662,9 @@ mod tests {
         let dir = crate::store::test_dir("resync-dirty");
         let open = || Arc::new(open_store(&dir));
         open().begin_resync().unwrap();
-        let (store, fetched, dead) = (open(), InodeNo(100), InodeNo(101));
+        let store = open();
+        let fetched = InodeNo(100);
+        let dead = InodeNo(101);
         store.data.write(fetched, 0, b"new").unwrap();
         store.data.write(dead, 0, b"old").unwrap();
         store.data.queue_unlink(store.data.forget(dead).collect());

@@ -40,7 +40,8 @@ pub(super) fn checksum_file(ino: InodeNo) -> InodeNo {
 pub(super) fn backing_path(dir: &Path, ino: InodeNo) -> PathBuf {
     let is_data = ino.0 & CHECKSUM_BIT == 0;
     let kind = if is_data { "" } else { ".sums" };
-    let (sub, ino) = (dir_of(ino), ino.0 & !CHECKSUM_BIT);
+    let sub = dir_of(ino);
+    let ino = ino.0 & !CHECKSUM_BIT;
     dir.join(format!("{sub:02x}/{ino:x}{kind}"))
 }
 

@@ -54,11 +54,13 @@ const SEGMENTS_MAX: u32 = 16;
 
 /// Lets the queues start workers, in the current runtime's pool of blocking threads.
 pub(super) fn start(store: &Arc<Store>) {
-    let (weak, runtime) = (Arc::downgrade(store), Handle::current());
+    let weak = Arc::downgrade(store);
+    let runtime = Handle::current();
     let replay_checksums = Arc::<Mutex<ReplayChecksums>>::default();
     let waited_upto = Arc::<AtomicU64>::default();
     let start = move || {
-        let (store, replay_checksums) = (weak.upgrade(), replay_checksums.clone());
+        let store = weak.upgrade();
+        let replay_checksums = replay_checksums.clone();
         let worker = store.map(|store| Worker {
             store,
             replay_checksums,
@@ -91,28 +93,33 @@ impl Worker {
     fn run(mut self) {
         let store = self.store.clone();
         while let Some((at, mut job)) = store.queues.next() {
-            match self.may_overtake(at, &job) && self.execute(at, &mut job) {
-                true => store
+            if self.may_overtake(at, &job) && self.execute(at, &mut job) {
+                store
                     .log
                     .indirect()
-                    .raise_applied(store.queues.finish(at, &job)),
-                false => store.queues.postpone(at, job),
+                    .raise_applied(store.queues.finish(at, &job));
+            } else {
+                store.queues.postpone(at, job);
             }
         }
     }
 
     fn may_overtake(&self, at: Ticket, job: &Job) -> bool {
-        let (store, Backlog { bytes, files, .. }) = (&self.store, job.backlog());
+        let store = &self.store;
+        let Backlog { bytes, files, .. } = job.backlog();
         bytes + files == 0 || store.queues.is_oldest(at) || !store.is_overdrawn()
     }
 
     /// Retries the job until the disk accepts it.  False if earlier jobs may yet free its space.
     fn execute(&mut self, at: Ticket, job: &mut Job) -> bool {
         let bytes = self.payload(job);
-        let (store, index) = (&self.store, job.index);
+        let store = &self.store;
+        let index = job.index;
         let bytes = bytes.unwrap_or_else(|e| lost_payload(store, index, e));
-        let (mut has_failed, mut has_freed) = (false, false);
-        let (mut turns, claim) = (0..SEGMENTS_MAX, Cell::new(None));
+        let mut has_failed = false;
+        let mut has_freed = false;
+        let mut turns = 0..SEGMENTS_MAX;
+        let claim = Cell::new(None);
         let mut shrink_log = |has_failed| {
             let claim_log = || claim.set(Some(store.account().claim_log()));
             !turns.is_empty()
@@ -144,7 +151,8 @@ impl Worker {
                 Err(e) if is_full(&e) && shrink_log(has_failed) => continue,
                 Err(e) => self.report(at, job, e),
             }
-            (has_failed, has_freed) = (true, false);
+            has_failed = true;
+            has_freed = false;
             sleep_blocking(RETRY);
         }
         if has_failed {
@@ -183,7 +191,9 @@ impl Worker {
 
     /// Changes the backing file and its checksums.
     fn attempt(&self, job: &mut Job, bytes: &[u8]) -> io::Result<()> {
-        let (store, op, len) = (&*self.store, &job.op, bytes.len() as u64);
+        let store = &*self.store;
+        let op = &job.op;
+        let len = bytes.len() as u64;
         if job.edges.is_none() {
             let is_replay = store.is_inherited(job.index);
             if is_replay && !orders_allocation() {
@@ -200,9 +210,9 @@ impl Worker {
                 offset,
                 len,
             } => store.copy(job.index, ino, from, offset, len)?,
-            DataOp::Remove { ino } => {
-                (store.account()).count_dead(store.data.remove(ino, job.index).into())
-            }
+            DataOp::Remove { ino } => store
+                .account()
+                .count_dead(store.data.remove(ino, job.index).into()),
             _ => match store.data.apply(op, job.old_size, bytes)? {
                 0 => {}
                 found => store.trigger.count_indirect(found),
@@ -230,9 +240,11 @@ impl Worker {
     /// Takes a segment from the log for a job of entry `index`: a spare, or one that the purge after
     /// the last checkpoint frees.  False if there is none, or another program is taking all space.
     fn shrink_log(&self, index: u64, has_failed: bool, claim_log: impl Fn()) -> bool {
-        let (store, is_replay) = (&self.store, self.store.is_inherited(index));
+        let store = &self.store;
+        let is_replay = self.store.is_inherited(index);
         let free = || store.data.disk().map_or(0, |disk| disk.free);
-        let (before, began) = (free(), Instant::now());
+        let before = free();
+        let began = Instant::now();
         let may_take = is_replay || !store.data.disk().is_ok_and(is_exhausted);
         while !(may_take && store.log.remove_spare(is_replay && has_failed)) {
             claim_log();

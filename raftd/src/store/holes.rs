@@ -55,7 +55,9 @@ impl Store {
         let mut next = (!orders_allocation()).then_some(InodeNo(0));
         while let Some(from) = next {
             let page = file::list(&self.meta.read(), from, PAGE)?;
-            (page.files.iter()).for_each(|(file, _)| self.measure_holes(*file, u64::MAX, u64::MAX));
+            page.files
+                .iter()
+                .for_each(|(file, _)| self.measure_holes(*file, u64::MAX, u64::MAX));
             next = page.next;
         }
         Ok(())
@@ -91,12 +93,17 @@ impl Store {
         };
         let charged = inode.contents_blocks().saturating_mul(BLOCK);
         // FFS keeps the end of a small file in a fragment, which is no hole.
-        let allocated = (self.data.allocated(file).unwrap_or(charged)).next_multiple_of(BLOCK);
+        let allocated = self
+            .data
+            .allocated(file)
+            .unwrap_or(charged)
+            .next_multiple_of(BLOCK);
         it.punched = it.punched.saturating_add(punched).min(allocated);
         it.changed = it.changed.saturating_add(changed);
         if it.punched > 0 && it.changed > charged / RECOUNT_SHARE {
             let counted = self.count_punched(file, inode.size(), allocated);
-            (it.punched, it.changed) = (counted.unwrap_or(0), 0);
+            it.punched = counted.unwrap_or(0);
+            it.changed = 0;
         }
         it.missing = charged.saturating_sub(allocated - it.punched);
         if it.missing > 0 || it.punched > 0 {
@@ -106,13 +113,15 @@ impl Store {
 
     /// An upper bound on the `allocated` bytes that are not charged; None after a read error.
     fn count_punched(&self, file: FileNo, size: u64, allocated: u64) -> Option<u64> {
-        let (blocks, zeros) = (size.div_ceil(BLOCK), block_checksum(&[]));
+        let blocks = size.div_ceil(BLOCK);
+        let zeros = block_checksum(&[]);
         let gap = extent::find_hole(&self.meta.read(), file, 0, usize::MAX).ok()?;
         if matches!(gap, SearchResult::Found(block) if block >= blocks) {
             return Some(0);
         }
         let extents = extent::extents(&self.meta.read(), file, 0, usize::MAX).ok()?;
-        let (mut uncharged, mut data) = (blocks, 0);
+        let mut uncharged = blocks;
+        let mut data = 0;
         for (extent, bitmap) in extents {
             let first = extent * EXTENT_BLOCKS;
             let mut sums = self.checksums(file, first, EXTENT_BLOCKS).ok()?;

@@ -56,7 +56,8 @@ impl Disk {
         if self.free >= need {
             return Ok(());
         }
-        let (free, need) = (self.free / MIB, need.div_ceil(MIB));
+        let free = self.free / MIB;
+        let need = need.div_ceil(MIB);
         Err(TooSmall::Free { free, need })
     }
 
@@ -66,7 +67,8 @@ impl Disk {
         if self.all >= need {
             return Ok(());
         }
-        let (all, need) = (self.all / MIB, need.div_ceil(MIB));
+        let all = self.all / MIB;
+        let need = need.div_ceil(MIB);
         Err(TooSmall::Conf { all, need })
     }
 }

@@ -396,7 +396,8 @@ impl Store {
     pub fn set_cluster_version(&self, cluster_version: u16) -> io::Result<()> {
         self.cluster_version
             .store(cluster_version, Ordering::Relaxed);
-        let (format, identity) = (identity::format_for(cluster_version), self.identity.clone());
+        let format = identity::format_for(cluster_version);
+        let identity = self.identity.clone();
         if format > identity.format {
             StoreIdentity { format, ..identity }.save(&self.dir)?;
         }
@@ -484,9 +485,10 @@ impl Store {
         }
         log_warn!(e, "{what}");
         // A new marker could undo a resync that has just been completed.
-        match self.is_resyncing() {
-            true => exit::restart(),
-            false => self.restart_to_resync(),
+        if self.is_resyncing() {
+            exit::restart()
+        } else {
+            self.restart_to_resync()
         }
     }
 

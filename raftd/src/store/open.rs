@@ -169,16 +169,18 @@ impl Markers {
     /// Opens the log for a database at `position`.  Tries to rebuild a damaged log that no peer can
     /// replace, performs a pending forced recovery, and aligns the log with a completed resync.
     fn open_log(&self, opts: &StoreOptions, position: &Position) -> Result<LogStore, StoreError> {
-        let (wal, node) = (self.dir.join("wal"), self.identity.node);
+        let wal = self.dir.join("wal");
+        let node = self.identity.node;
         let mut opts = opts.log.clone();
         opts.wal.data = self.dir.join("data");
         let open = || LogStore::open_with(&wal, &opts).map_err(StoreError::Log);
         let mut log = match open() {
             Err(e) if e.is_damage() && !self.may_rejoin() && self.resync != Some(Resync::Begun) => {
                 log_warnx!("{e}");
-                match salvage::rebuild_log(&self.dir, node, position, &opts).map_err(at(&wal))? {
-                    true => open()?,
-                    false => return Err(e),
+                if salvage::rebuild_log(&self.dir, node, position, &opts).map_err(at(&wal))? {
+                    open()?
+                } else {
+                    return Err(e);
                 }
             }
             opened => opened?,

@@ -90,13 +90,15 @@ pub(super) struct Job {
 impl Job {
     /// The space that the job has yet to take or free.
     pub fn backlog(&self) -> Backlog {
-        let (mut backlog, len) = (Backlog::default(), u64::from(self.payload.len));
+        let mut backlog = Backlog::default();
+        let len = u64::from(self.payload.len);
         let new_files = |end| checksum_files(end).saturating_sub(checksum_files(self.old_size));
         match self.op {
             DataOp::Write { offset, .. } => backlog.files = new_files(offset + len),
             DataOp::Spill { .. } => backlog.files = 1,
             DataOp::Truncate { size, .. } => {
-                (backlog.files, backlog.cut) = (new_files(size), self.old_size.saturating_sub(size))
+                backlog.files = new_files(size);
+                backlog.cut = self.old_size.saturating_sub(size);
             }
             DataOp::Zero { len, .. } => backlog.cut = len,
             DataOp::Reserve { .. } => backlog.preallocated = self.allocates,
@@ -105,7 +107,8 @@ impl Job {
         }
         // The old size may be unknown, and sums must not overflow.
         backlog.cut = backlog.cut.min(u32::MAX.into());
-        (backlog.bytes, backlog.overwritten) = (self.allocates, len.saturating_sub(self.allocates));
+        backlog.bytes = self.allocates;
+        backlog.overwritten = len.saturating_sub(self.allocates);
         backlog
     }
 }
@@ -257,7 +260,8 @@ impl State {
         if key != file {
             self.copies.entry(file).or_insert((key, 0)).1 += 1;
         }
-        let (seq, queue) = (self.last_seq, self.queues.entry(key).or_default());
+        let seq = self.last_seq;
+        let queue = self.queues.entry(key).or_default();
         let index = match &action {
             Action::Run(job) => {
                 queue.load.add(Load::of(job));
@@ -475,7 +479,8 @@ impl Queues {
 
     /// Records that apply has waited since `began`.  A longer wait must do so every `STUCK_AFTER`.
     pub(super) fn count_apply_delay(&self, began: Instant) {
-        let (mut state, now) = (self.state.lock(), Instant::now());
+        let mut state = self.state.lock();
+        let now = Instant::now();
         state.apply_delay = Some((state.apply_delay_at(began) + (now - began), now));
     }
 
@@ -524,12 +529,14 @@ impl Queues {
     /// `start` must have a new thread call `next` until that returns None.
     pub(super) fn set_starter(&self, applied: u64, start: Box<dyn Fn() + Send>) {
         let mut state = self.state.lock();
-        (state.applied, state.start_worker) = (applied, Some(start));
+        state.applied = applied;
+        state.start_worker = Some(start);
     }
 
     /// Queues a job.  The caller holds the metadata lock, and calls `end_entry` afterwards.
     pub(super) fn push(&self, mut job: Job) {
-        let (mut state, file) = (self.state.lock(), job.op.ino());
+        let mut state = self.state.lock();
+        let file = job.op.ino();
         let key = match job.op {
             DataOp::Copy { from, .. } => from,
             _ => state.queue_of(file),
@@ -537,10 +544,11 @@ impl Queues {
         if let Location::Memory(bytes) = &job.payload.at {
             let is_full = state.load_of(key).memory + bytes.len() as u64 > scaled(PAYLOADS_MAX)
                 || state.load.memory + bytes.len() as u64 > scaled(ALL_PAYLOADS_MAX);
-            job.payload.at = match is_full {
-                true => Location::Nowhere,
+            job.payload.at = if is_full {
+                Location::Nowhere
+            } else {
                 // A slice would keep the entire message in memory.
-                false => Location::Memory(Bytes::copy_from_slice(bytes)),
+                Location::Memory(Bytes::copy_from_slice(bytes))
             };
         }
         self.account.charge(job.backlog());
@@ -557,7 +565,8 @@ impl Queues {
 
     /// Takes a place behind the jobs of `file`.
     pub(super) fn pause(&self, file: InodeNo) -> Pause<'_> {
-        let (mut state, (begin, begun)) = (self.state.lock(), oneshot::channel());
+        let mut state = self.state.lock();
+        let (begin, begun) = oneshot::channel();
         let key = state.queue_of(file);
         let at = state.append(key, file, Action::Pause(begin));
         self.schedule(&mut state);
@@ -573,10 +582,12 @@ impl Queues {
         if state.has_awaited_job() {
             return self.hurry(state, WORKERS_MAX);
         }
-        let is_due = match state.running.len() < state.workers {
-            _ if state.ready.is_empty() => false,
-            true => state.load.work >= WAKE_BYTES,
-            false => state.workers == 0 || state.taken_at.is_some_and(|at| at.elapsed() > TICK),
+        let is_due = if state.ready.is_empty() {
+            false
+        } else if state.running.len() < state.workers {
+            state.load.work >= WAKE_BYTES
+        } else {
+            state.workers == 0 || state.taken_at.is_some_and(|at| at.elapsed() > TICK)
         };
         if is_due {
             self.hurry(state, BACKGROUND_MAX);
@@ -585,10 +596,13 @@ impl Queues {
 
     /// Has a ready job run now, by a new worker if all are busy and fewer than `most`.
     fn hurry(&self, state: &mut State, most: usize) {
-        match state.running.len() < state.workers {
-            _ if state.ready.is_empty() => {}
-            true => self.work.notify_one(),
-            false => state.add_worker(most),
+        if state.ready.is_empty() {
+            return;
+        }
+        if state.running.len() < state.workers {
+            self.work.notify_one();
+        } else {
+            state.add_worker(most);
         }
     }
 

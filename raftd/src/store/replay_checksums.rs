@@ -57,7 +57,8 @@ impl ReplayChecksums {
             _ => return Ok(()),
         };
         let old_blocks = old_size.div_ceil(BLOCK);
-        let (first, last) = (bytes.start / BLOCK, bytes.end.saturating_sub(1) / BLOCK);
+        let first = bytes.start / BLOCK;
+        let last = bytes.end.saturating_sub(1) / BLOCK;
         for block in [first.min(old_blocks), first, last] {
             let Some(part) = block
                 .checked_sub(in_record(ino))
@@ -71,9 +72,10 @@ impl ReplayChecksums {
                 self.0.insert((ino, part));
             }
         }
-        match bytes.is_empty() {
-            true => Ok(()),
-            false => mark_beside(store, ino, &bytes, old_blocks),
+        if bytes.is_empty() {
+            Ok(())
+        } else {
+            mark_beside(store, ino, &bytes, old_blocks)
         }
     }
 }
@@ -111,7 +113,8 @@ impl Allocation<'_> {
 /// Among PER_DISK_BLOCK blocks, clears the checksums that say that a hole is not zeros.  All blocks
 /// from `old_blocks` on count as holes.
 fn clear_holes(store: &Store, ino: InodeNo, from: u64, old_blocks: u64) -> io::Result<()> {
-    let (zeros, mut wrong) = (block_checksum(&[]), Vec::new());
+    let zeros = block_checksum(&[]);
+    let mut wrong = Vec::new();
     let mut allocation = Allocation::of(store, ino);
     for (block, sum) in (from..).zip(store.checksums(ino, from, PER_DISK_BLOCK)?) {
         let is_data = sum > UNVERIFIED && sum != zeros;

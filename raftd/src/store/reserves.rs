@@ -205,7 +205,9 @@ pub fn budget(usage: &Usage) -> Budget {
         usage.indirect,
         usage.unallocated_log,
     ];
-    let bytes = (withheld.into_iter()).fold(used.saturating_add(disk.free), u64::saturating_sub);
+    let bytes = withheld
+        .into_iter()
+        .fold(used.saturating_add(disk.free), u64::saturating_sub);
 
     // Free pages take new records even on a full disk.  A checkpoint copies every page that it
     // changes, so it needs some even if it adds nothing.
@@ -295,7 +297,8 @@ pub(super) mod tests {
     fn for_all(holds: impl Fn(Usage, Budget, u64) -> bool) {
         let mut random = Random(0x9e37_79b9_7f4a_7c15);
         for _ in 0..20_000 {
-            let (usage, blocks) = (random.usage(), random.bits(20));
+            let usage = random.usage();
+            let blocks = random.bits(20);
             assert!(holds(usage, budget(&usage), blocks), "{usage:?} {blocks}");
         }
     }
@@ -303,7 +306,8 @@ pub(super) mod tests {
     #[test]
     fn admission_stops_before_the_log_and_the_log_before_apply() {
         for_all(|Usage { disk, reserve, .. }, _, _| {
-            let (size, is_cow) = (64 * MIB, false);
+            let size = 64 * MIB;
+            let is_cow = false;
             let order = [
                 Use::Apply,
                 Use::Segment { size, is_cow },
@@ -319,7 +323,8 @@ pub(super) mod tests {
     #[test]
     fn all_that_is_admitted_fits() {
         for_all(|u, b, _| {
-            let (reserve, writable) = (u.reserve, Use::Apply.available(u.disk));
+            let reserve = u.reserve;
+            let writable = Use::Apply.available(u.disk);
             let fits = |bytes, rest| bytes == 0 || bytes + u.backlog.bytes + rest <= writable;
             let aside = u.totals.set_aside() * BLOCK;
             let growth = (b.free.inodes * BLOCK).saturating_sub(u.map.free + OVERLAY_SLACK);
@@ -360,9 +365,10 @@ pub(super) mod tests {
         for_all(|mut u, b, blocks| {
             let bytes = (blocks * BLOCK).min(u.backlog.bytes).min(u.disk.free);
             let files = blocks.min(u.backlog.files).min(u.disk.inodes_free);
-            (u.backlog.bytes, u.disk.free) = (u.backlog.bytes - bytes, u.disk.free - bytes);
-            (u.backlog.files, u.disk.inodes_free) =
-                (u.backlog.files - files, u.disk.inodes_free - files);
+            u.backlog.bytes = u.backlog.bytes - bytes;
+            u.disk.free = u.disk.free - bytes;
+            u.backlog.files = u.backlog.files - files;
+            u.disk.inodes_free = u.disk.inodes_free - files;
             budget(&u) == b
         });
     }
@@ -381,7 +387,8 @@ pub(super) mod tests {
     #[test]
     fn free_pages_take_metadata_but_no_file_data() {
         for_all(|mut u, _, blocks| {
-            (u.disk.free, u.disk.inodes_free) = (0, 1 << 60);
+            u.disk.free = 0;
+            u.disk.inodes_free = 1 << 60;
             u.map.free += CHECKPOINT_PAGES_MAX + u.map.overlay;
             let before = budget(&u).capacity;
             u.map.free += blocks * BLOCK;

@@ -116,9 +116,10 @@ impl StateMachine {
         let applier = self.applier.clone();
         let is_resyncing = self.store.is_resyncing();
         async move {
-            match is_resyncing {
-                true => Ok(()),
-                false => applier.lock().await.replay().await,
+            if is_resyncing {
+                Ok(())
+            } else {
+                applier.lock().await.replay().await
             }
         }
     }
@@ -183,13 +184,10 @@ impl Applier {
     /// resync the files may be ahead, and must agree with their checksums at each entry where that
     /// can end.  On FFS a replayed job also reads the extent map as of its entry.
     fn awaits_jobs(&self, index: u64) -> bool {
-        match self.store.is_inherited(index) {
-            true => {
-                Some(index) >= self.replay
-                    || !orders_allocation()
-                    || index == self.store.resync_upto()
-            }
-            false => index == self.store.resync_upto(),
+        if self.store.is_inherited(index) {
+            Some(index) >= self.replay || !orders_allocation() || index == self.store.resync_upto()
+        } else {
+            index == self.store.resync_upto()
         }
     }
 
@@ -217,7 +215,8 @@ impl Applier {
             index,
             ..Applied::default()
         };
-        let (mut bytes, mut is_purge) = (ENTRY_COST, false);
+        let mut bytes = ENTRY_COST;
+        let mut is_purge = false;
         match entry.payload {
             EntryPayload::Blank => self.save_position(entry.log_id, None),
             EntryPayload::Membership(membership) => {
@@ -228,7 +227,8 @@ impl Applier {
                 applied.payload_len = cmd.payload.len;
                 bytes += u64::from(cmd.payload.len);
                 is_purge = matches!(cmd.op, Op::PurgeSnapshot);
-                (applied.time, applied.origin) = (cmd.time, cmd.origin);
+                applied.time = cmd.time;
+                applied.origin = cmd.origin;
                 applied.is_self_contained = cmd.op.is_self_contained();
                 self.apply_command(entry.log_id, steps, &mut applied);
             }
@@ -447,9 +447,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let applied = self.store.cursor.lock().await.clone();
-        let position = match self.reported.last_applied > applied.last_applied {
-            true => self.reported.clone(),
-            false => applied,
+        let position = if self.reported.last_applied > applied.last_applied {
+            self.reported.clone()
+        } else {
+            applied
         };
         Ok((position.last_applied, position.membership))
     }

@@ -44,9 +44,12 @@ fn cached_vnodes() -> Option<usize> {
 
 impl Churn {
     pub fn new(name: &str, count: Option<usize>) -> Churn {
-        let count = count.unwrap_or_else(|| match is_openbsd() {
-            true => cached_vnodes().map_or(FILES_WITHOUT_SYSCTL, |vnodes| vnodes + vnodes / 2),
-            false => FILES_LINUX,
+        let count = count.unwrap_or_else(|| {
+            if is_openbsd() {
+                cached_vnodes().map_or(FILES_WITHOUT_SYSCTL, |vnodes| vnodes + vnodes / 2)
+            } else {
+                FILES_LINUX
+            }
         });
         let dir = std::env::temp_dir().join(format!("{name}.local"));
         Churn {

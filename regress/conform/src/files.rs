@@ -76,7 +76,9 @@ pub fn expect_data(path: &Path, expected: &str) -> Result {
     if found == expected {
         return Ok(());
     }
-    let (path, found, expected) = (path.display(), excerpt(&found), excerpt(expected));
+    let path = path.display();
+    let found = excerpt(&found);
+    let expected = excerpt(expected);
     Err(Fault::new(format!(
         "{path}: has {found}, expected {expected}"
     )))
@@ -163,7 +165,8 @@ fn remove_listed(path: &Path, progress: impl Fn()) -> Result {
                 unistd::unlinkat(&dir, &*name, UnlinkatFlags::NoRemoveDir).during("unlink")?;
             }
         } else if let Some((parent, name, rest)) = above.pop() {
-            (dir, names) = (open_dir_at(&dir, c"..")?, rest);
+            dir = open_dir_at(&dir, c"..")?;
+            names = rest;
             // ".." is under test, and must not lead the removal elsewhere.
             expect("inode of ..", identity(&dir)?, parent)?;
             unistd::unlinkat(&dir, &*name, UnlinkatFlags::RemoveDir).during("rmdir")?;

@@ -33,7 +33,8 @@ pub fn main(args: &[String]) -> Result<ExitCode> {
     }
     let delay = Duration::from_millis(number(&args[0])? as u64) / 2;
     for pair in args[1..].chunks(2) {
-        let (from, to) = (address(&pair[0])?, address(&pair[1])?);
+        let from = address(&pair[0])?;
+        let to = address(&pair[1])?;
         let listener = TcpListener::bind(from).during(format_args!("listen on {from}"))?;
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
@@ -54,7 +55,8 @@ fn address(text: &str) -> Result<SocketAddr> {
 }
 
 fn connect(client: TcpStream, to: SocketAddr, delay: Duration) -> io::Result<()> {
-    let (client, server) = (Arc::new(client), Arc::new(TcpStream::connect(to)?));
+    let client = Arc::new(client);
+    let server = Arc::new(TcpStream::connect(to)?);
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     forward(client.clone(), server.clone(), delay);

@@ -139,7 +139,8 @@ impl<'a> Run<'a> {
 
     /// All ordered pairs of nodes.
     pub fn directions(&self) -> Vec<(&'a Node, &'a Node)> {
-        let (nodes, count) = (self.nodes, self.nodes.len());
+        let nodes = self.nodes;
+        let count = self.nodes.len();
         let at_distance = |d| (0..count).map(move |i| (&nodes[i], &nodes[(i + d) % count]));
         (1..count).flat_map(at_distance).collect()
     }
@@ -227,7 +228,8 @@ pub fn meanwhile<I: Send, T>(
     let done = AtomicBool::new(false);
     thread::scope(|scope| {
         for mut item in items {
-            let (done, background) = (&done, &background);
+            let done = &done;
+            let background = &background;
             scope.spawn(move || loop {
                 background(&mut item);
                 if done.load(Ordering::Relaxed) {

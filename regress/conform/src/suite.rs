@@ -67,8 +67,10 @@ pub fn main(options: &Options) -> Result<ExitCode> {
         churn,
     };
 
-    let (report, churn) = (suite.report.clone(), suite.churn.clone());
-    let (limit, top) = (options.limit, suite.nodes[0].top.clone());
+    let report = suite.report.clone();
+    let churn = suite.churn.clone();
+    let limit = options.limit;
+    let top = suite.nodes[0].top.clone();
     thread::spawn(move || report.watch(limit, &top, || churn.remove()));
 
     let top = &suite.nodes[0].top;

@@ -88,7 +88,8 @@ fn samples() -> Vec<Vec<u8>> {
 /// The steps of `config::load`, without its logging.
 fn load(text: &[u8]) -> Result<Conf, Vec<String>> {
     file::MAIN.set(text.to_vec());
-    let (path, mut draft) = (Path::new("dfsd.conf"), Default::default());
+    let path = Path::new("dfsd.conf");
+    let mut draft = Default::default();
     let mut parser = Parser::new(grammar::KEYWORDS, &[]);
     parser
         .parse_file(path, grammar::STATEMENTS, &mut draft)

@@ -88,7 +88,9 @@ fn receive<M: Message>(stream: &[u8], chunk: usize) -> (Vec<Imsg<M>>, Option<Str
     let (mut sender, socket) = UnixStream::pair().expect("socketpair");
     let mut reader = Imsgbuf::<M, M>::new(socket.into(), MAX_IMSGSIZE);
     reader.allow_fdpass();
-    let (mut chunks, mut all, mut is_closed) = (stream.chunks(chunk), Vec::new(), false);
+    let mut chunks = stream.chunks(chunk);
+    let mut all = Vec::new();
+    let mut is_closed = false;
     loop {
         match reader.get() {
             Ok(Some(imsg)) => all.push(imsg),

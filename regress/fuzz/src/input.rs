@@ -70,7 +70,8 @@ impl Input<'_> {
 
 /// Returns at least one part.
 pub fn split<'a>(input: &'a [u8], separator: &[u8]) -> Vec<&'a [u8]> {
-    let (mut parts, mut start) = (Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut start = 0;
     for (at, byte) in input.iter().enumerate() {
         if *byte == separator[0] && at >= start && input[at..].starts_with(separator) {
             parts.push(&input[start..at]);

@@ -135,7 +135,9 @@ impl Image {
         let start = out.len();
         record::put(out, segment as u64 + 1, &mut self.chain, kind, index, body);
         self.state.note(kind, index, body);
-        let (at, body, contents) = (start..out.len(), body.to_vec(), self.contents.clone());
+        let at = start..out.len();
+        let body = body.to_vec();
+        let contents = self.contents.clone();
         self.records.push(Record {
             segment,
             at,
@@ -149,7 +151,8 @@ impl Image {
     /// Appends a valid record; None if `body` does not describe one.
     fn add(&mut self, kind: Kind, body: &[u8]) -> Option<()> {
         let first = self.contents.purged.map_or(0, |id| id.index + 1);
-        let (len, end) = (self.contents.entries.len() as u64, self.end());
+        let len = self.contents.entries.len() as u64;
+        let end = self.end();
         match kind {
             Kind::Base => self.next_segment(),
             Kind::Mark => {

@@ -88,7 +88,8 @@ fn fail(text: &str) -> ! {
 }
 
 fn fuzz(target: &Target) {
-    let (name, seed) = (target.name, number("FUZZ_SEED").unwrap_or(1));
+    let name = target.name;
+    let seed = number("FUZZ_SEED").unwrap_or(1);
     let limit = number("FUZZ_SECONDS").map(Duration::from_secs);
     let samples = (target.samples)();
     let saved = File::create("input").expect("create input");
@@ -101,8 +102,11 @@ fn fuzz(target: &Target) {
     let mut pool: Vec<_> = samples.iter().filter(|input| run(input)).cloned().collect();
     assert!(!pool.is_empty(), "no sample is accepted");
 
-    let (mut random, mutator) = (Random(seed), Mutator::new(&samples, target.separator));
-    let (started, mut count, mut accepted) = (Instant::now(), 0, 0);
+    let mut random = Random(seed);
+    let mutator = Mutator::new(&samples, target.separator);
+    let started = Instant::now();
+    let mut count = 0;
+    let mut accepted = 0;
     while limit.map_or(count < target.count, |limit| started.elapsed() < limit) {
         let source = *random.pick(&[&samples, &pool]);
         let mut input = random.pick(source).clone();

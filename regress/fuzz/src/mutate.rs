@@ -98,7 +98,8 @@ impl<'a> Mutator<'a> {
 
     fn change_parts(&self, random: &mut Random, input: &[u8]) -> Vec<u8> {
         let mut parts = split(input, self.separator);
-        let (at, other) = (random.below(parts.len()), random.below(parts.len()));
+        let at = random.below(parts.len());
+        let other = random.below(parts.len());
         match random.below(8) {
             0 => drop(parts.remove(at)),
             1 => parts.swap(at, other),
@@ -109,9 +110,11 @@ impl<'a> Mutator<'a> {
     }
 
     fn change_bytes(&self, random: &mut Random, input: &mut Vec<u8>) {
-        let (len, at) = (input.len(), random.below(input.len() + 1));
+        let len = input.len();
+        let at = random.below(input.len() + 1);
         let span = |n: usize| at..len.min(at + n);
-        let (some, byte) = (span(random.length(6)), input.get(at).copied().unwrap_or(0));
+        let some = span(random.length(6));
+        let byte = input.get(at).copied().unwrap_or(0);
         let number = random.boundary();
         let (range, new) = match random.below(12) {
             0 => (span(1), vec![byte ^ (1 << random.below(8))]),

@@ -94,7 +94,9 @@ fn repair(part: &[u8]) -> Vec<u8> {
 /// Returns the messages encoded again, and the error or the length of an incomplete last frame.
 fn receive(stream: &[u8], chunk: usize, is_member: bool) -> (Vec<Vec<u8>>, Result<usize, String>) {
     let longest = if is_member { MEMBER_MAX } else { JOINING_MAX };
-    let (mut buf, mut all, mut chunks) = (BytesMut::new(), Vec::new(), stream.chunks(chunk));
+    let mut buf = BytesMut::new();
+    let mut all = Vec::new();
+    let mut chunks = stream.chunks(chunk);
     loop {
         let before = buf.len();
         let parsed = parse(&mut buf, is_member);
@@ -121,7 +123,8 @@ fn receive(stream: &[u8], chunk: usize, is_member: bool) -> (Vec<Vec<u8>>, Resul
 fn check(input: &[u8]) -> bool {
     let input = Input::decode(input);
     let frames = Vec::from_iter(input.parts.iter().take(32).map(|part| repair(part)));
-    let (stream, is_member) = (input.damage(&frames.concat()), input.mode != 0);
+    let stream = input.damage(&frames.concat());
+    let is_member = input.mode != 0;
     let whole = receive(&stream, usize::MAX, is_member);
     assert_eq!(receive(&stream, input.chunk, is_member), whole);
     let (all, end) = whole;

@@ -67,7 +67,8 @@ pub fn fill(bytes: &mut [u8]) {
 /// A number whose logarithm is uniformly distributed.  It avoids floating-point functions, which
 /// round differently between systems.
 pub fn log_uniform(least: u64, most: u64) -> u64 {
-    let (least, most) = (least.max(1), most.max(1));
+    let least = least.max(1);
+    let most = most.max(1);
     loop {
         let low = least << below(u64::from((most / least).ilog2()) + 1);
         let value = low + below(low);

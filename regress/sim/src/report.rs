@@ -56,7 +56,8 @@ pub fn print_trace(caller: Caller) {
 }
 
 pub fn trace(text: Arguments<'_>) {
-    let (text, now) = (text.to_string(), time::now());
+    let text = text.to_string();
+    let now = time::now();
     let mut hasher = DefaultHasher::new();
     (HASH.load(Relaxed), now, &text).hash(&mut hasher);
     HASH.store(hasher.finish(), Relaxed);

@@ -85,7 +85,8 @@ fn child(mode: &str, seed: u64, scenario: &str) -> Run {
 fn each_seed(title: &str, seeds: Range<u64>, run: impl Fn(u64) -> Run + Sync) -> Totals {
     let cpus = thread::available_parallelism().map_or(1, |cpus| cpus.get());
     let jobs = env::var("JOBS").ok().and_then(|jobs| jobs.parse().ok());
-    let (seeds, totals) = (Mutex::new(seeds), Mutex::new(Totals::default()));
+    let seeds = Mutex::new(seeds);
+    let totals = Mutex::new(Totals::default());
     let work = || {
         for seed in std::iter::from_fn(|| seeds.lock().unwrap().next()) {
             let run = run(seed);
@@ -97,7 +98,8 @@ fn each_seed(title: &str, seeds: Range<u64>, run: impl Fn(u64) -> Run + Sync) ->
     };
     thread::scope(|scope| (0..jobs.unwrap_or(cpus).max(1)).for_each(|_| drop(scope.spawn(work))));
     let totals = totals.into_inner().unwrap();
-    let (simulated, real) = (totals.simulated.as_secs_f64(), totals.real.as_secs_f64());
+    let simulated = totals.simulated.as_secs_f64();
+    let real = totals.real.as_secs_f64();
     println!(
         "{title}: {} seeds clean, {} not; {simulated:.0} s simulated, {:.0} per second of a job",
         totals.passed,

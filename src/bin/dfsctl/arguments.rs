@@ -164,7 +164,8 @@ pub fn schedule(words: &[OsString]) -> Outcome<CtlReq> {
     let seconds = |word| seconds(word).map(|Period(seconds)| seconds);
     let (schedule, rest) = match words {
         [period, word, keep, rest @ ..] if word == "keep" => {
-            let (period, keep) = (seconds(period)?, value(keep, "not a number of snapshots")?);
+            let period = seconds(period)?;
+            let keep = value(keep, "not a number of snapshots")?;
             (Schedule { period, keep }, rest)
         }
         _ => return Err(Failure::Usage),
@@ -187,7 +188,8 @@ fn amount(value: &OsStr) -> Outcome<u64> {
 }
 
 pub fn minfree(args: Args) -> Outcome<CtlReq> {
-    let (mut bytes, mut inodes) = (None, None);
+    let mut bytes = None;
+    let mut inodes = None;
     for (option, value) in args.options {
         match option {
             'b' => bytes = Some(amount(&value)?),
@@ -202,7 +204,9 @@ pub fn minfree(args: Args) -> Outcome<CtlReq> {
 }
 
 pub fn quota(args: Args) -> Outcome<CtlReq> {
-    let (mut bytes, mut inodes, mut drops) = (None, None, false);
+    let mut bytes = None;
+    let mut inodes = None;
+    let mut drops = false;
     for (option, value) in args.options {
         match option {
             'b' => bytes = Some(amount(&value)?),

@@ -124,7 +124,8 @@ pub fn request(
 pub fn request_within(connection: &mut Connection, req: &CtlReq, limit: Duration) -> Option<Reply> {
     connection.compose(req, 0, None, &[]).ok()?;
     connection.flush_blocking().ok()?;
-    let (mut records, deadline) = (Records::default(), Instant::now() + limit);
+    let mut records = Records::default();
+    let deadline = Instant::now() + limit;
     loop {
         while let Some(imsg) = connection.get().ok()? {
             if let Some(reply) = records.add(imsg.msg) {

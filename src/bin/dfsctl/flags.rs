@@ -60,8 +60,10 @@ impl Flags {
 
     /// Takes these options out of the arguments of a command, and returns the rest.
     pub fn strip(&mut self, options: &str, kinds: &[Operand], words: &[OsString]) -> Vec<OsString> {
-        let (mut words, mut kept) = (words.iter(), Vec::new());
-        let (mut operands, mut is_value) = (0, false);
+        let mut words = words.iter();
+        let mut kept = Vec::new();
+        let mut operands = 0;
+        let mut is_value = false;
         // A local file or a program may be called -y.
         let may_trail = !matches!(kinds, [_, File | Directory | Program]);
         for word in words.by_ref() {
@@ -90,7 +92,8 @@ impl Flags {
 
     /// Removes I, j and y from a group such as -dy.  Also returns whether its value follows.
     fn strip_group(&mut self, options: &str, mut group: &[u8]) -> (OsString, bool) {
-        let (mut kept, mut is_value_next) = (Vec::new(), false);
+        let mut kept = Vec::new();
+        let mut is_value_next = false;
         // An unknown long option is left for the command to refuse.
         let is_long = group.starts_with(b"--");
         while let Some(&letter) = group.split_off_first() {

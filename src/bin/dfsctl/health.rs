@@ -123,9 +123,11 @@ fn query(socket: &Path) -> Health {
 
 impl Health {
     fn new(records: Records) -> Health {
-        let (nodes, problems) = (&records.nodes, &records.problems);
+        let nodes = &records.nodes;
+        let problems = &records.problems;
         let count = |severity| problems.iter().filter(|p| p.severity == severity).count();
-        let (critical, warning) = (count(Severity::Critical), count(Severity::Warning));
+        let critical = count(Severity::Critical);
+        let warning = count(Severity::Warning);
         let reporting = nodes.iter().filter(|node| node.has_reported).count();
         let all = nodes.len();
         let mut summary =
@@ -173,25 +175,25 @@ impl Health {
     /// Returns the exit status.
     fn print(&self, options: Options) -> u8 {
         let status = STATUS[usize::from(self.code)];
-        let text = match options.as_json {
-            true => json::health(status, &self.summary, &self.records),
-            false => {
-                let first = format!("DFSD {}: {}", status.to_uppercase(), self.summary);
-                let problems = &self.records.problems;
-                let names = options.with_names.then_some(&self.records.names);
-                // The text of a problem can refer to further nodes by their IDs.
-                let legend = names.and_then(|names| legend(names.members()));
-                let lines = [first]
-                    .into_iter()
-                    .chain(problems.iter().map(|p| line(p, names)))
-                    .chain(legend.filter(|_| !problems.is_empty()));
-                // To a monitoring system, a bar begins the performance data.
-                let printable = |line: String| escape(&line).replace('|', r"\u{7c}") + "\n";
-                let text: String = lines.map(printable).collect();
-                match options.has_performance_data && !self.records.nodes.is_empty() {
-                    true => text.replacen('\n', &performance_data(&self.records), 1),
-                    false => text,
-                }
+        let text = if options.as_json {
+            json::health(status, &self.summary, &self.records)
+        } else {
+            let first = format!("DFSD {}: {}", status.to_uppercase(), self.summary);
+            let problems = &self.records.problems;
+            let names = options.with_names.then_some(&self.records.names);
+            // The text of a problem can refer to further nodes by their IDs.
+            let legend = names.and_then(|names| legend(names.members()));
+            let lines = [first]
+                .into_iter()
+                .chain(problems.iter().map(|p| line(p, names)))
+                .chain(legend.filter(|_| !problems.is_empty()));
+            // To a monitoring system, a bar begins the performance data.
+            let printable = |line: String| escape(&line).replace('|', r"\u{7c}") + "\n";
+            let text: String = lines.map(printable).collect();
+            if options.has_performance_data && !self.records.nodes.is_empty() {
+                text.replacen('\n', &performance_data(&self.records), 1)
+            } else {
+                text
             }
         };
         let mut out = io::stdout().lock();
@@ -207,7 +209,8 @@ impl Health {
 
 /// The end of the first line for -p, in the format of the Monitoring Plugins.
 fn performance_data(records: &Records) -> String {
-    let (nodes, problems) = (&records.nodes, &records.problems);
+    let nodes = &records.nodes;
+    let problems = &records.problems;
     let count = |severity| problems.iter().filter(|p| p.severity == severity).count();
     let mut text = format!(
         " | critical={} warning={} reporting={};;;0;{}",
@@ -234,8 +237,9 @@ fn line(p: &CtlProblem, names: Option<&NodeNames>) -> String {
     };
     let line = format!("{}: {subject}: {}", p.severity, p.text);
     // Some alarms end with their remedy.
-    match line.ends_with(&p.remedy) {
-        true => line,
-        false => format!("{line}: {}", p.remedy),
+    if line.ends_with(&p.remedy) {
+        line
+    } else {
+        format!("{line}: {}", p.remedy)
     }
 }

@@ -140,7 +140,8 @@ impl Node<'_> {
     fn demote(&self, id: NodeId) -> Option<String> {
         let member = self.member(id)?;
         let role = member.peer.and_then(|peer| peer.member);
-        let (name, remaining) = (member.name, member.remaining);
+        let name = member.name;
+        let remaining = member.remaining;
         (role != Some(MemberRole::Learner))
             .then(|| format!("{name} is to lose its vote{remaining}"))
     }
@@ -226,7 +227,8 @@ impl Node<'_> {
 
 /// Fails for a node that is up.  Leaving that to raftd would remove it unasked if it just went down.
 fn removal(member: Member) -> Outcome<String> {
-    let (name, remaining) = (member.name, member.remaining);
+    let name = member.name;
+    let remaining = member.remaining;
     match member.peer.map(|peer| peer.state) {
         Some(PeerState::Up | PeerState::ThisNode) => {
             Err(Failure::error("only a node that is down can be removed").at(name))
@@ -239,9 +241,10 @@ fn removal(member: Member) -> Outcome<String> {
 
 fn remaining_voters(peers: &[CtlPeer], without: NodeId) -> String {
     let voters = peers.iter().filter(|p| p.id != without && p.is_voter());
-    match peers.is_empty() {
-        true => String::new(),
-        false => format!("; {} would remain", count(voters.count() as u64, "voter")),
+    if peers.is_empty() {
+        String::new()
+    } else {
+        format!("; {} would remain", count(voters.count() as u64, "voter"))
     }
 }
 
@@ -279,7 +282,9 @@ fn dropping(snapshots: &[&CtlSnapshot]) -> Option<String> {
         [] => return None,
         [one] => format!("snapshot {} of {} is", one.name, Utc(one.time)),
         [first, .., last] => {
-            let (all, first, last) = (snapshots.len(), &first.name, &last.name);
+            let all = snapshots.len();
+            let first = &first.name;
+            let last = &last.name;
             format!("{all} snapshots, from {first} to {last}, are")
         }
     };

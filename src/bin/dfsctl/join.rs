@@ -36,7 +36,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// its mounts serve, or `MOUNT_TIMEOUT` later.  Tolerates the restart of raftd in between.  Fails
 /// if the node's disk stops it from catching up.
 pub fn wait(socket: &Path) -> ExitCode {
-    let (mut last_reply, mut member_since) = (Instant::now(), None);
+    let mut last_reply = Instant::now();
+    let mut member_since = None;
     let mut stalled_since = None;
     loop {
         sleep(POLL_INTERVAL);
@@ -48,7 +49,8 @@ pub fn wait(socket: &Path) -> ExitCode {
             let is_done = member_since.is_some_and(|t| is_mounted || t.elapsed() > MOUNT_TIMEOUT);
             if let Some(summary) = records.summary.as_ref().filter(|_| is_done) {
                 show_progress("");
-                let (node, cluster) = (summary.node, visible(&summary.cluster));
+                let node = summary.node;
+                let cluster = visible(&summary.cluster);
                 print(&format!("node {node} of cluster {cluster}\n"));
                 if let Some(warning) = two_voters_warning(&records.peers) {
                     log_warnx!("warning: {warning}");
@@ -71,17 +73,17 @@ pub fn wait(socket: &Path) -> ExitCode {
 
 /// Exits if the node's disk keeps it from catching up.  `since` is when the stall began.
 fn exit_if_stalled(summary: &CtlSummary, votes: bool, since: &mut Option<Instant>) {
-    let (node, alarm) = (summary.node, summary.alarm.as_deref().unwrap_or_default());
+    let node = summary.node;
+    let alarm = summary.alarm.as_deref().unwrap_or_default();
     let is_stalled = alarm.starts_with(LOG_DISK_FULL) || alarm.starts_with(APPLY_STOPPED);
     *since = is_stalled.then(|| since.unwrap_or_else(Instant::now));
     if alarm.starts_with(RESYNC_DISK_FULL) || since.is_some_and(|t| t.elapsed() > STALL_TIMEOUT) {
         show_progress("");
         // Stopping a voter can end the quorum that its removal needs.
-        let way_out = match votes {
-            true => String::new(),
-            false => {
-                format!("; to give it up, stop dfsd and run dfsctl remove {node} on another node")
-            }
+        let way_out = if votes {
+            String::new()
+        } else {
+            format!("; to give it up, stop dfsd and run dfsctl remove {node} on another node")
         };
         fatalx!("node {node}: {alarm}: make room and the join continues{way_out}");
     }

@@ -111,7 +111,8 @@ fn target(typed: PathBuf, resolved: Option<PathBuf>, mounts: &[CtlMount]) -> Pat
 impl Lock {
     /// Acquires the lock and runs the command.  Returns the exit code, in each process.
     fn run(&self, socket: &Path) -> Result<u8, Failure> {
-        let (name, socket_name) = (self.path.display().to_string(), socket.display());
+        let name = self.path.display().to_string();
+        let socket_name = socket.display();
         let mut connection = client::connect(socket)
             .map_err(fail(EX_UNAVAILABLE, format!("connect: {socket_name}")))?;
         let path = normalize(&self.path).map_err(fail(EX_NOINPUT, &name))?;

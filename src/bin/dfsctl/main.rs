@@ -102,8 +102,11 @@ fn main() -> ExitCode {
     common::proc::abort_on_panic();
     log::log_init("dfsctl", true, false);
     let args: Vec<OsString> = std::env::args_os().skip(1).collect();
-    let (mut socket, mut directory, mut as_json) = (None, None, false);
-    let (mut flags, mut with_names) = (Flags::default(), false);
+    let mut socket = None;
+    let mut directory = None;
+    let mut as_json = false;
+    let mut flags = Flags::default();
+    let mut with_names = false;
     let Some(args) = getopt(args.clone(), commands::GLOBAL_OPTIONS) else {
         if let Some(topic) = args.split(|arg| arg == "--help").nth(1) {
             return help(topic);
@@ -138,7 +141,8 @@ fn main() -> ExitCode {
         }
         Err(invalid) => return usage_error(&invalid),
     };
-    let (row, synopsis) = (command.row, &command.synopsis);
+    let row = command.row;
+    let synopsis = &command.synopsis;
     let invalid = |failure| match failure {
         Failure::Error(text) => usage_error(&escape(&text)),
         _ => usage_error(&format_args!("usage: dfsctl {synopsis}")),
@@ -205,9 +209,10 @@ fn main() -> ExitCode {
     if let Some(Err(failure)) = loss.map(|loss| impact::confirm(loss, &socket)) {
         return failure.report(synopsis);
     }
-    let words = match req.has(Flag::Secret) {
-        true => row.word().into(),
-        false => args.operands.join(OsStr::new(" ")),
+    let words = if req.has(Flag::Secret) {
+        row.word().into()
+    } else {
+        args.operands.join(OsStr::new(" "))
     };
     run(&req, &socket, as_json, with_names, &words.to_string_lossy())
 }
@@ -261,7 +266,8 @@ fn succeed(line: &str) -> ExitCode {
 /// Shows the status and a warning, reads the cluster's name as confirmation, and returns the
 /// request that forces this node to continue alone.  raftd checks the name.
 fn confirm_recovery(socket: &Path, with_names: bool) -> CtlReq {
-    let (name, req) = (socket.display(), CtlReq::ShowSummary);
+    let name = socket.display();
+    let req = CtlReq::ShowSummary;
     let watchdog = Watchdog::for_request(&req, socket);
     let mut connection = client::connect(socket).unwrap_or_else(|e| fatal!(e, "connect: {name}"));
     let reply = client::request(&mut connection, &req, |_| ());
@@ -284,7 +290,8 @@ fn run(req: &CtlReq, socket: &Path, as_json: bool, with_names: bool, command: &s
     let name = socket.display();
     let watchdog = Watchdog::for_request(req, socket);
     let connection = client::connect(socket).unwrap_or_else(|e| fatal!(e, "connect: {name}"));
-    let (joins, stops) = (req.has(Flag::Joins), matches!(req, CtlReq::Stop));
+    let joins = req.has(Flag::Joins);
+    let stops = matches!(req, CtlReq::Stop);
     if !joins && !stops {
         restrict("stdio");
     }

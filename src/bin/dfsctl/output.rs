@@ -138,9 +138,10 @@ fn disks_and_alarms(records: &Records, names: Option<&NodeNames>) -> String {
         }
         rows.extend(alarms.into_iter().map(|alarm| (*node, visible(alarm))));
     }
-    match rows.is_empty() {
-        true => String::new(),
-        false => node_table(NODES, &rows, names, |(n, _)| n.id),
+    if rows.is_empty() {
+        String::new()
+    } else {
+        node_table(NODES, &rows, names, |(n, _)| n.id)
     }
 }
 
@@ -182,7 +183,8 @@ pub type Column<T> = (&'static str, Align, fn(&T) -> String);
 /// left-aligned one follows a right-aligned one.
 pub fn table<T>(columns: &[Column<T>], records: &[T]) -> String {
     let line = |record: Option<&T>| {
-        let (mut line, mut gap) = (String::new(), "");
+        let mut line = String::new();
+        let mut gap = "";
         for (heading, align, cell) in columns {
             let text = record.map_or(heading.to_string(), cell);
             line += &match *align {
@@ -422,8 +424,11 @@ pub fn progress(s: &CtlSync) -> String {
     if s.all_files == 0 {
         return "copying metadata".into();
     }
-    let (files, all) = (s.files, s.all_files);
-    let (done, of, rate) = (size(s.bytes), size(s.all_bytes), size(rate(s)));
+    let files = s.files;
+    let all = s.all_files;
+    let done = size(s.bytes);
+    let of = size(s.all_bytes);
+    let rate = size(rate(s));
     let left = time_left(s);
     format!("{files} of {all} files, {done} of {of}, {rate}/s, {left} left")
 }
@@ -472,10 +477,13 @@ fn recoveries(recoveries: &[CtlRecovery]) -> String {
     let now = UNIX_EPOCH.elapsed().map_or(0, |now| now.as_secs());
     let line = |r: &CtlRecovery| {
         let ago = duration(now.saturating_sub(r.time.max(0) as u64));
-        let (node, index, lost) = (r.node, r.index, nodes(&r.lost));
-        let without = match lost.is_empty() {
-            true => "",
-            false => ", without node ",
+        let node = r.node;
+        let index = r.index;
+        let lost = nodes(&r.lost);
+        let without = if lost.is_empty() {
+            ""
+        } else {
+            ", without node "
         };
         format!("{ago} ago node {node} was recovered as a one-node cluster at entry {index}{without}{lost}\n")
     };
@@ -528,7 +536,9 @@ fn verify(records: &Records, with_names: bool) -> String {
 }
 
 pub fn compared(v: &CtlVerified) -> String {
-    let (nodes, records, bytes) = (nodes(&v.nodes), v.records, size(v.bytes));
+    let nodes = nodes(&v.nodes);
+    let records = v.records;
+    let bytes = size(v.bytes);
     format!("node {nodes}: {records} records and {bytes} compared")
 }
 
@@ -577,7 +587,9 @@ pub fn count(number: u64, noun: &str) -> String {
 
 /// Formats seconds as 02:14:07, 1d03h22m or 01w2d03h.
 pub fn duration(seconds: u64) -> String {
-    let (sec, min, hour) = (seconds % 60, seconds / 60 % 60, seconds / 3600 % 24);
+    let sec = seconds % 60;
+    let min = seconds / 60 % 60;
+    let hour = seconds / 3600 % 24;
     match (seconds / (7 * 86400), seconds / 86400 % 7) {
         (0, 0) => format!("{hour:02}:{min:02}:{sec:02}"),
         (0, day) => format!("{day}d{hour:02}h{min:02}m"),
@@ -587,9 +599,10 @@ pub fn duration(seconds: u64) -> String {
 
 /// Escapes the whole of `text` if a terminal could act on any of it.
 pub fn visible(text: &str) -> String {
-    match text.chars().any(is_unprintable) {
-        true => text.escape_default().to_string(),
-        false => text.into(),
+    if text.chars().any(is_unprintable) {
+        text.escape_default().to_string()
+    } else {
+        text.into()
     }
 }
 

@@ -79,16 +79,20 @@ pub fn list(prefix: &str, table: Table) -> String {
 
 /// The usage of the command with which `words` begin.  None if there is no such command.
 pub fn describe(words: &[OsString]) -> Option<String> {
-    let (mut table, mut prefix, mut text) = (MAIN, String::new(), None);
+    let mut table = MAIN;
+    let mut prefix = String::new();
+    let mut text = None;
     for word in words {
         let row = find_row(&word.to_string_lossy(), table).ok()?;
         let Next(next) = row.action else {
-            let (synopsis, details) = (row.synopsis, row.details);
+            let synopsis = row.synopsis;
+            let details = row.details;
             let asks = if row.options.contains('I') { ASKS } else { "" };
             let text = format!("usage: dfsctl {prefix}{synopsis}\n{details}\n{asks}");
             return Some(text + reference(&(prefix + row.word())));
         };
-        (table, prefix) = (next, format!("{prefix}{} ", row.word()));
+        table = next;
+        prefix = format!("{prefix}{} ", row.word());
         let commands = list(&prefix, table) + reference(&prefix);
         text = Some(format!("usage: dfsctl {prefix}command ...\n\n{commands}"));
     }
@@ -97,9 +101,10 @@ pub fn describe(words: &[OsString]) -> Option<String> {
 
 /// An empty line, and the manual page for the command or group of commands `name`.
 fn reference(name: &str) -> &'static str {
-    match name.contains("snapshot") || matches!(name, "export" | "import" | "mirror") {
-        true => "\nSee dfs-backup(7).",
-        false => "\nSee dfsctl(8).",
+    if name.contains("snapshot") || matches!(name, "export" | "import" | "mirror") {
+        "\nSee dfs-backup(7)."
+    } else {
+        "\nSee dfsctl(8)."
     }
 }
 
@@ -137,7 +142,9 @@ pub fn is_health(word: &OsString) -> bool {
 
 /// Parses a command.  Its common options are added to `flags`.
 pub fn parse(mut words: &[OsString], flags: &mut Flags) -> Result<Command, String> {
-    let (mut table, mut name, mut prefix) = (MAIN, Vec::new(), String::new());
+    let mut table = MAIN;
+    let mut name = Vec::new();
+    let mut prefix = String::new();
     let help = find_row("help", MAIN)?;
     let mut row = loop {
         let word = match words.split_off_first().filter(|word| !word.is_empty()) {
@@ -149,13 +156,17 @@ pub fn parse(mut words: &[OsString], flags: &mut Flags) -> Result<Command, Strin
         name.push(word.clone());
         let row = find_row(&word.to_string_lossy(), table)?;
         match row.action {
-            Next(next) => (table, prefix) = (next, prefix + row.word() + " "),
+            Next(next) => {
+                table = next;
+                prefix = prefix + row.word() + " ";
+            }
             _ => break row,
         }
     };
     let mut words = flags.strip(row.options, row.operands, words);
     if flags.wants_help && (words.is_empty() || !matches!(row.action, Help)) {
-        (row, words) = (help, name);
+        row = help;
+        words = name;
     }
     Ok(Command {
         row,

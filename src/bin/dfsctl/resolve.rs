@@ -44,7 +44,8 @@ fn describe(id: NodeId, peers: &[CtlPeer]) -> String {
 }
 
 fn show(req: &CtlReq, socket: &Path) -> Records {
-    let (_watchdog, path) = (Watchdog::for_request(req, socket), socket.display());
+    let _watchdog = Watchdog::for_request(req, socket);
+    let path = socket.display();
     let mut connection = client::connect(socket).unwrap_or_else(|e| fatal!(e, "connect: {path}"));
     match client::request(&mut connection, req, |_| ()) {
         Ok(Reply::Records(records)) => *records,

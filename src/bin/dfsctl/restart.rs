@@ -52,7 +52,8 @@ pub fn main(socket: &Path) -> ExitCode {
     }
     drop(watchdog);
 
-    let (_watchdog, since) = (answer_limit(socket), Instant::now());
+    let _watchdog = answer_limit(socket);
+    let since = Instant::now();
     while caught_up != Some(true) {
         if since.elapsed() > CATCH_UP_LIMIT {
             log_warnx!("warning: restarted, but not caught up yet: see dfsctl status");
@@ -65,7 +66,8 @@ pub fn main(socket: &Path) -> ExitCode {
 }
 
 fn answer_limit(socket: &Path) -> Watchdog {
-    let (name, seconds) = (socket.display().to_string(), ANSWER_LIMIT.as_secs());
+    let name = socket.display().to_string();
+    let seconds = ANSWER_LIMIT.as_secs();
     let expire = move || fatalx!("{name}: no answer in {seconds} s: see the log");
     Watchdog::start(ANSWER_LIMIT, expire)
 }

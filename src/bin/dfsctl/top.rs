@@ -70,7 +70,8 @@ pub fn parse(args: Args) -> Outcome<CtlReq> {
 }
 
 fn number(word: &str, range: RangeInclusive<u8>) -> Outcome<u8> {
-    let (min, max) = (range.start(), range.end());
+    let min = range.start();
+    let max = range.end();
     let number = word.parse::<u8>().ok().filter(|n| range.contains(n));
     number.ok_or_else(|| Failure::Error(format!("{word}: not a number from {min} to {max}")))
 }
@@ -98,7 +99,8 @@ pub fn main(query: Query, socket: &Path, as_json: bool) -> ExitCode {
 fn wait_for_quit() -> io::Result<()> {
     let mut handled = vec![SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGCONT];
     handled.retain(|signal| !signal::is_ignored(*signal));
-    let (mut signals, stdin) = (Signals::new(&handled)?, io::stdin());
+    let mut signals = Signals::new(&handled)?;
+    let stdin = io::stdin();
     loop {
         let keys = Keys::new();
         let mut fds = vec![PollFd::new(signals.as_fd(), PollFlags::POLLIN)];
@@ -141,7 +143,8 @@ fn draw(query: Query, records: &Records) {
 }
 
 fn ask(query: Query, socket: &Path) -> Result<Box<Records>, String> {
-    let (name, limit) = (socket.display(), query.length() + ANSWER_TIMEOUT);
+    let name = socket.display();
+    let limit = query.length() + ANSWER_TIMEOUT;
     let connection = client::connect(socket);
     let mut connection = connection.map_err(|e| format!("connect: {name}: {}", reason(&e)))?;
     match client::request_within(&mut connection, &CtlReq::ShowLoad(query), limit) {

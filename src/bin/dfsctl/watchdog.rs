@@ -50,11 +50,13 @@ impl Watchdog {
 
     /// The limit for `req`; None for a request that changes something or runs for long.
     pub fn for_request(req: &CtlReq, socket: &Path) -> Option<Watchdog> {
-        let limit = match req.has(Flag::Quorum) {
-            true => QUORUM_LIMIT,
-            false => req.is_show().then_some(SHOW_LIMIT)?,
+        let limit = if req.has(Flag::Quorum) {
+            QUORUM_LIMIT
+        } else {
+            req.is_show().then_some(SHOW_LIMIT)?
         };
-        let (name, seconds) = (socket.display().to_string(), limit.as_secs());
+        let name = socket.display().to_string();
+        let seconds = limit.as_secs();
         let expire = move || {
             fatalx!("{name}: no answer in {seconds} s: raftd hangs or is starting: see the log")
         };

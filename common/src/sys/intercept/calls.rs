@@ -190,7 +190,8 @@ wrappers! { real;
     }
     wrap fn recvmsg(fd: c_int, msg: *mut msghdr, flags: c_int) -> isize {
         let data = from_raw_parts_mut((*msg).msg_iov.cast(), (*msg).msg_iovlen);
-        let (control, mut passed) = (libc::CMSG_FIRSTHDR(msg), None);
+        let control = libc::CMSG_FIRSTHDR(msg);
+        let mut passed = None;
         let len = net(SocketCall::Receive { fd, data, flags, passed: &mut passed })?;
         (*msg).msg_controllen = 0;
         match passed {
@@ -216,7 +217,8 @@ wrappers! { real;
         net(SocketCall::Watch { epoll, fd, token })
     }
     wrap fn epoll_wait(epoll: c_int, out: *mut epoll_event, max: c_int, ms: c_int) -> c_int {
-        let (mut ready, max) = (Vec::new(), max as usize);
+        let mut ready = Vec::new();
+        let max = max as usize;
         net(SocketCall::EpollWait { epoll, max, events: &mut ready, timeout: millis(ms) })?;
         ready.truncate(max);
         for (i, &(u64, events)) in ready.iter().enumerate() {
@@ -316,10 +318,8 @@ unsafe fn path<'a>(name: *const c_char) -> &'a Path {
 }
 
 unsafe fn receive(fd: c_int, buf: *mut u8, len: usize, flags: c_int) -> Outcome {
-    let (data, passed) = (
-        &mut [IoSliceMut::new(from_raw_parts_mut(buf, len))],
-        &mut None,
-    );
+    let data = &mut [IoSliceMut::new(from_raw_parts_mut(buf, len))];
+    let passed = &mut None;
     net(SocketCall::Receive {
         fd,
         data,
@@ -356,10 +356,13 @@ unsafe fn space(out: *mut libc::statvfs) -> Outcome {
     let (total, free) = &mut Default::default();
     emulate(Call::File(FileCall::Space { total, free }))?;
     let mut st: libc::statvfs = std::mem::zeroed();
-    (st.f_bsize, st.f_frsize) = (BLOCK, BLOCK);
+    st.f_bsize = BLOCK;
+    st.f_frsize = BLOCK;
     [st.f_blocks, st.f_bfree, st.f_bavail] =
         [total.bytes, free.bytes, free.bytes].map(|n| n / BLOCK);
-    (st.f_files, st.f_ffree, st.f_favail) = (total.inodes, free.inodes, free.inodes);
+    st.f_files = total.inodes;
+    st.f_ffree = free.inodes;
+    st.f_favail = free.inodes;
     out.write(st);
     Ok(0)
 }

@@ -61,7 +61,8 @@ pub fn exec_supervised(
 
 /// Returns the status of the child `pid` if it has ended, or has stopped since the last call.
 pub fn try_wait(pid: Pid) -> io::Result<Option<ExitStatus>> {
-    let (mut status, flags) = (0, libc::WNOHANG | libc::WUNTRACED);
+    let mut status = 0;
+    let flags = libc::WNOHANG | libc::WUNTRACED;
     // SAFETY: `status` is valid for writing.  The wrapper of nix fails on a real-time signal.
     let found = Errno::result(unsafe { libc::waitpid(pid.as_raw(), &mut status, flags) })?;
     Ok((found != 0).then(|| ExitStatus::from_raw(status)))
@@ -96,9 +97,12 @@ pub fn set_foreground(terminal: &OwnedFd, group: Pid) -> io::Result<()> {
 /// test, so a shell that continues the job just after it also discards the signal.
 pub fn stop_unless(signal: Signal, is_needless: impl FnOnce() -> bool) -> io::Result<()> {
     let mask = SigSet::from(signal).thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
-    let sent = kill(Pid::this(), signal).and_then(|()| match is_needless() {
-        true => kill(Pid::this(), Signal::SIGCONT),
-        false => Ok(()),
+    let sent = kill(Pid::this(), signal).and_then(|()| {
+        if is_needless() {
+            kill(Pid::this(), Signal::SIGCONT)
+        } else {
+            Ok(())
+        }
     });
     mask.thread_set_mask()?;
     Ok(sent?)

@@ -103,7 +103,8 @@ fn install_all(filters: &[BpfProgram]) -> io::Result<()> {
 /// Uses prctl(2), because the filter of a systemd unit may kill a process that calls seccomp(2).
 pub(super) fn install(filter: &BpfProgram) -> io::Result<()> {
     nix::sys::prctl::set_no_new_privs()?;
-    let (len, filter) = (filter.len() as u16, filter.as_ptr().cast_mut().cast());
+    let len = filter.len() as u16;
+    let filter = filter.as_ptr().cast_mut().cast();
     let mode = libc::c_ulong::from(libc::SECCOMP_MODE_FILTER);
     let program = libc::sock_fprog { len, filter };
     // SAFETY: the kernel only reads the `len` instructions, which have the layout of sock_filter.

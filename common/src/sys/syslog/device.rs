@@ -75,7 +75,9 @@ impl Device {
             // journald shows the pid of the sender's credentials, not the one in the text.
             #[cfg(target_os = "linux")]
             Some(pid) => {
-                let (pid, uid, gid) = (pid.cast_signed(), 0, 0);
+                let pid = pid.cast_signed();
+                let uid = 0;
+                let gid = 0;
                 let sender = libc::ucred { pid, uid, gid }.into();
                 send(&[socket::ControlMessage::ScmCredentials(&sender)]).or_else(|_| send(&[]))
             }
@@ -91,12 +93,16 @@ pub fn format(priority: Priority, name: &str, pid: u32, line: &str) -> String {
     ];
     // SAFETY: all zeros is a valid tm, and localtime_r only reads `now` and fills `tm`.
     let tm = unsafe {
-        let (now, mut tm) = (libc::time(std::ptr::null_mut()), std::mem::zeroed());
+        let now = libc::time(std::ptr::null_mut());
+        let mut tm = std::mem::zeroed();
         libc::localtime_r(&now, &mut tm);
         tm
     };
     let level = libc::LOG_DAEMON | priority as i32;
     let month = MONTHS.get(tm.tm_mon as usize).unwrap_or(&"Jan");
-    let (day, hour, minute, second) = (tm.tm_mday, tm.tm_hour, tm.tm_min, tm.tm_sec);
+    let day = tm.tm_mday;
+    let hour = tm.tm_hour;
+    let minute = tm.tm_min;
+    let second = tm.tm_sec;
     format!("<{level}>{month} {day:2} {hour:02}:{minute:02}:{second:02} {name}[{pid}]: {line}")
 }

@@ -103,7 +103,8 @@ impl Relay {
 
     /// Waits for `fds`, the children or syslogd, and then relays what it can.
     pub fn poll(&mut self, fds: Vec<PollFd<'_>>, timeout: Option<Duration>) -> io::Result<()> {
-        let (mut fds, mut timeout) = (fds, timeout);
+        let mut fds = fds;
+        let mut timeout = timeout;
         let sources = self.sources.iter().map(|source| source.socket.as_fd());
         fds.extend(sources.map(|fd| PollFd::new(fd, PollFlags::POLLIN)));
         let age = self.last_queued.elapsed();
@@ -242,7 +243,8 @@ mod tests {
     #[test]
     fn a_helper_leaves_room_for_the_parent() {
         let mut relay = Relay::new("dfsd".into());
-        let (line, parent) = ("x".repeat(1000), std::process::id());
+        let line = "x".repeat(1000);
+        let parent = std::process::id();
         (0..2000).for_each(|_| relay.push("dfsd".into(), parent + 1, Priority::Err, &line));
         relay.push("dfsd".into(), parent, Priority::Err, &line);
         assert!(relay.shares[HELPERS].lost > 0);

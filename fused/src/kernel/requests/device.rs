@@ -52,9 +52,10 @@ impl Device {
         fh: Option<Fh>,
         class: Class,
     ) -> Tag {
-        let from = match METER.is_watched() {
-            true => self.ops.requester(req.pid(), req.uid(), fh),
-            false => Requester::default(),
+        let from = if METER.is_watched() {
+            self.ops.requester(req.pid(), req.uid(), fh)
+        } else {
+            Requester::default()
         };
         Tag { class, ino, from }
     }
@@ -74,7 +75,8 @@ impl Device {
 
     /// Like `caller`, with the IDs that the new inode gets.  An idmapped mount translates them.
     pub(super) fn creator(&self, req: &Request, Owner { uid, gid }: Owner) -> Caller {
-        let (cred, pid) = (Cred { uid, gid }, req.pid());
+        let cred = Cred { uid, gid };
+        let pid = req.pid();
         self.ops.note_request(pid);
         Caller { cred, pid }
     }
@@ -83,7 +85,8 @@ impl Device {
     /// request proves that the kernel has processed the thread's previous reply.
     pub(super) fn caller(&self, req: &Request) -> Caller {
         self.ops.note_request(req.pid());
-        let (cred, pid) = (self.cred(req), req.pid());
+        let cred = self.cred(req);
+        let pid = req.pid();
         Caller { cred, pid }
     }
 
@@ -115,9 +118,10 @@ impl Device {
         reply: Reply<T>,
         run: impl FnOnce(Reply<T>),
     ) {
-        match is_resent(req) {
-            true => reply(Err(Errno::EIO)),
-            false => match self.ops.end_walk(req.pid(), changed.inode, Errno::EROFS) {
+        if is_resent(req) {
+            reply(Err(Errno::EIO));
+        } else {
+            match self.ops.end_walk(req.pid(), changed.inode, Errno::EROFS) {
                 Ok(()) => {
                     let reply = self.mutation(req, changed, reply);
                     if let Some(reply) = self.unless_fenced(req, reply) {
@@ -125,7 +129,7 @@ impl Device {
                     }
                 }
                 Err(e) => reply(Err(e)),
-            },
+            }
         }
     }
 
@@ -144,7 +148,8 @@ impl Device {
         reply: Reply<T>,
         publish: impl FnOnce(&Ops, &T, u64) + Send + 'static,
     ) -> Reply<T> {
-        let (ops, opener) = (self.ops.clone(), req.request_id().0 & !RESENT);
+        let ops = self.ops.clone();
+        let opener = req.request_id().0 & !RESENT;
         if is_resent(req) {
             ops.undo_open(inode(ino), opener);
         }
@@ -167,11 +172,13 @@ impl Device {
         reply: ReplyEmpty,
     ) {
         let tag = self.handle_tag(req, at.ino, Some(at.fh), Class::Lock);
-        let (caller, reply) = (self.verified_caller(req), empty_reply(tag, reply));
+        let caller = self.verified_caller(req);
+        let reply = empty_reply(tag, reply);
         match lock_in(at, end, owner, pid, typ) {
             Some(lock_in) => self.ops.lock(call(req).id, caller, lock_in, wait, reply),
             None if typ == F_UNLCK => {
-                let (kind, changed) = (CallKind::Repeatable, Changed::default());
+                let kind = CallKind::Repeatable;
+                let changed = Changed::default();
                 let reply = self.ops.interruptible_as(call(req), kind, changed, reply);
                 let range = LockRange::new(at.offset, end);
                 self.ops.unlock(caller.pid, at.ino, owner, range, reply);

@@ -32,13 +32,15 @@ impl Device {
         ino: INodeNo,
         reply: ReplyDirectory,
     ) -> Reply<ReaddirOut> {
-        let (unique, raw) = (req.request_id().0, self.raw.clone());
+        let unique = req.request_id().0;
+        let raw = self.raw.clone();
         let send = move |mut reply: ReplyDirectory, listing: ReaddirOut| {
             if listing.partial_end {
                 return send_partial_end(reply, &raw, unique);
             }
             for DirentOut { dirent, .. } in listing.entries {
-                let (number, kind) = (INodeNo(dirent.ino.0), file_type(dirent.kind));
+                let number = INodeNo(dirent.ino.0);
+                let kind = file_type(dirent.kind);
                 if reply.add(number, dirent.next.0, kind, OsStr::from_bytes(&dirent.name)) {
                     break;
                 }
@@ -56,7 +58,9 @@ impl Device {
         ino: INodeNo,
         reply: ReplyDirectoryPlus,
     ) -> Reply<ReaddirOut> {
-        let (unique, raw, ops) = (req.request_id().0, self.raw.clone(), self.ops.clone());
+        let unique = req.request_id().0;
+        let raw = self.raw.clone();
+        let ops = self.ops.clone();
         let reply = Serial::new(self.tag(req, ino, Class::Readdir), reply);
         Box::new(move |result: Result<ReaddirOut, _>| match result {
             Ok(listing) if listing.partial_end => {
@@ -67,9 +71,10 @@ impl Device {
                 reply.send(|mut reply| {
                     sent = add_dirents(&mut reply, &entries);
                     let entries = &entries[..sent];
-                    match entries.iter().all(has_attr) {
-                        true => reply.ok(),
-                        false => send_raw_dirents(reply, &raw, unique, entries),
+                    if entries.iter().all(has_attr) {
+                        reply.ok()
+                    } else {
+                        send_raw_dirents(reply, &raw, unique, entries)
                     }
                 });
                 let unsent = entries.iter().skip(sent).map(|listed| &listed.dirent);

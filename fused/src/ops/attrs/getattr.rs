@@ -110,7 +110,8 @@ impl Ops {
         is_resent: bool,
         reply: Reply<AttrOut>,
     ) {
-        let (thread, began) = (caller.pid, Instant::now());
+        let thread = caller.pid;
+        let began = Instant::now();
         let mut state = lock(&self.state);
         if state.cache_mode == CacheMode::Kernel {
             let failed = state.take_lookup_error(thread, ino);
@@ -254,21 +255,24 @@ impl Ops {
             let mut ticket = response.ticket;
             ticket.deadline = ticket.deadline.min(Instant::now() + FALLBACK_TIMEOUT);
             ops.after_inode_notified(ino, ticket, move |ops, _| {
-                match waits_at_gate && out.is_ok() {
-                    true => ops.pass_gate(ino, |ops, passed| reply(ops, passed.and(out))),
-                    false => reply(ops, out),
+                if waits_at_gate && out.is_ok() {
+                    ops.pass_gate(ino, |ops, passed| reply(ops, passed.and(out)))
+                } else {
+                    reply(ops, out)
                 }
             });
         };
         match recorded {
             Some((attr, index)) => {
-                let (ticket, result) = (Ticket::until(deadline), Ok(FsRep::Attr(attr)));
+                let ticket = Ticket::until(deadline);
+                let result = Ok(FsRep::Attr(attr));
                 then(self, Response::local(ticket, index, result), false);
             }
             None => {
-                let op = match is_gate {
-                    true => FsOp::GetattrGate { ino },
-                    false => FsOp::GetattrLeased { ino },
+                let op = if is_gate {
+                    FsOp::GetattrGate { ino }
+                } else {
+                    FsOp::GetattrLeased { ino }
                 };
                 self.request_attr(
                     deadline,
@@ -289,7 +293,8 @@ impl Ops {
         (ino, leased): (InodeNo, Option<FsOp>),
         then: OnAttr,
     ) {
-        let (is_leased, op) = (leased.is_some(), leased.unwrap_or(FsOp::Getattr { ino }));
+        let is_leased = leased.is_some();
+        let op = leased.unwrap_or(FsOp::Getattr { ino });
         self.request_until(deadline, cred, op, move |ops, response| {
             match response.result {
                 Err(FsError::NoQuorum) if is_leased => {
@@ -304,7 +309,8 @@ impl Ops {
     /// Prepares `attr`, valid as of log `index`, for the GETATTR of thread `pid`.  If Linux may
     /// cache older attributes, queues an invalidation, for which the reply must wait.
     fn attr_out_of_getattr(&self, state: &mut State, pid: u32, attr: Attr, index: u64) -> AttrOut {
-        let (ino, now) = (attr.ino, Instant::now());
+        let ino = attr.ino;
+        let now = Instant::now();
         let has_ttls = state.cache_mode == CacheMode::Kernel && !state.strict;
         if let Some(cache) = state.inodes.kernel_cache(ino).filter(|_| has_ttls) {
             cache.readers().note_getattr(pid, &attr, now);
@@ -322,7 +328,8 @@ impl Ops {
     pub fn statx(&self, caller: Caller, ino: InodeNo, reply: Reply<(AttrOut, Option<Time>)>) {
         // The root's attributes must be available without raftd.
         let is_root = ino == InodeNo::ROOT;
-        let (deadline, op) = (self.fallback_deadline(is_root), FsOp::BirthTime { ino });
+        let deadline = self.fallback_deadline(is_root);
+        let op = FsOp::BirthTime { ino };
         self.request_until(deadline, caller.cred, op, move |ops, response| {
             let birth = match response.result {
                 Ok(FsRep::BirthTime(birth)) => birth,

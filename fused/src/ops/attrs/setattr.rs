@@ -74,7 +74,8 @@ fn detect_touch(set: &mut SetAttr) {
         (Some(SetTime::At(atime)), Some(SetTime::At(mtime)))
             if atime == mtime && (now - TOUCH_AGE_MAX..=now).contains(&mtime.sec) =>
         {
-            (set.atime, set.mtime) = (Some(SetTime::Now), Some(SetTime::Now));
+            set.atime = Some(SetTime::Now);
+            set.mtime = Some(SetTime::Now);
         }
         _ => (),
     }
@@ -118,9 +119,10 @@ impl Ops {
     ) {
         let truncates_by_path = fh.is_none() && set.size.is_some();
         let send = move |ops: &Ops, reply| ops.send_setattr(caller, ino, fh, set, reply);
-        match truncates_by_path {
-            true => self.unless_revoked(caller, (ino, WRITE), reply, send),
-            false => send(self, reply),
+        if truncates_by_path {
+            self.unless_revoked(caller, (ino, WRITE), reply, send);
+        } else {
+            send(self, reply);
         }
     }
 
@@ -214,9 +216,10 @@ impl Ops {
                 Ok(rep) => lock(&ops.state).attr_out_of_mutation(attr_of(rep), response.index),
                 Err(_) => return reply(Err(e)),
             };
-            match is_final && out.attr.size == size {
-                true => reply(Ok(out)),
-                false => reply(Err(e)),
+            if is_final && out.attr.size == size {
+                reply(Ok(out))
+            } else {
+                reply(Err(e))
             }
         });
     }

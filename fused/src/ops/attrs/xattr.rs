@@ -46,9 +46,10 @@ fn how(flags: i32) -> Option<XattrMode> {
 
 /// Returns `data`, or ERANGE if it exceeds `size`.  A `size` of 0 asks for the length only.
 fn fit(data: &[u8], size: u32) -> Result<&[u8], Errno> {
-    match size == 0 || data.len() <= size as usize {
-        true => Ok(data),
-        false => Err(errno(FsError::Range)),
+    if size == 0 || data.len() <= size as usize {
+        Ok(data)
+    } else {
+        Err(errno(FsError::Range))
     }
 }
 
@@ -103,7 +104,8 @@ impl Ops {
         if self.has_no_xattrs(ino) {
             return reply(Err(errno(FsError::NoAttr)));
         }
-        let (cred, name) = (caller.cred, name.to_vec());
+        let cred = caller.cred;
+        let name = name.to_vec();
         let op = FsOp::Getxattr { ino, name };
         self.request(cred, op, move |_, response| match response.result {
             Ok(FsRep::Data { .. }) => reply(fit(response.data, size)),
@@ -116,7 +118,8 @@ impl Ops {
         if self.has_no_xattrs(ino) {
             return reply(Ok(&[]));
         }
-        let (cred, op) = (caller.cred, FsOp::Listxattr { ino });
+        let cred = caller.cred;
+        let op = FsOp::Listxattr { ino };
         self.request(cred, op, move |_, response| match response.result {
             Ok(FsRep::Data { .. }) => reply(fit(&visible_names(response.data, cred), size)),
             Ok(_) => unexpected_response(),
@@ -154,9 +157,10 @@ impl Ops {
             how,
             owner,
         };
-        match name == ACL_ACCESS && caller.cred.uid != 0 {
-            true => self.set_access_acl(caller, group, op, value, reply),
-            false => self.change_xattr(caller, op, value, |_, done| reply(done.map(drop))),
+        if name == ACL_ACCESS && caller.cred.uid != 0 {
+            self.set_access_acl(caller, group, op, value, reply);
+        } else {
+            self.change_xattr(caller, op, value, |_, done| reply(done.map(drop)));
         }
     }
 
@@ -214,7 +218,8 @@ impl Ops {
         if let Err(e) = namespace(name) {
             return then(self, Err(errno(e)));
         }
-        let (cred, sets_mode) = (caller.cred, name == ACL_ACCESS);
+        let cred = caller.cred;
+        let sets_mode = name == ACL_ACCESS;
         let mut state = lock(&self.state);
         if let Some(e) = state.local_refusal(&self.mount, &op) {
             drop(state);
@@ -240,11 +245,10 @@ impl Ops {
             if suid_cleared || has_old_mode {
                 ops.invalidate_inode(ino, None);
             }
-            match has_old_mode {
-                true => {
-                    ops.after_inode_notified(ino, response.ticket, |ops, _| then(ops, Ok(attr)))
-                }
-                false => then(ops, Ok(attr)),
+            if has_old_mode {
+                ops.after_inode_notified(ino, response.ticket, |ops, _| then(ops, Ok(attr)))
+            } else {
+                then(ops, Ok(attr))
             }
         }));
         let id = self.register(&mut state, self.deadline(), &op, then);

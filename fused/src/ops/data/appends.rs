@@ -162,10 +162,14 @@ impl Appends {
             return Placement::AtOffset;
         };
         let overwrites = file.overwriters.contains(&thread);
-        let placement = match file.appending.is_some() {
-            true if !overwrites && !follows_lookup => Placement::AtEnd,
-            false if overwrites || !file.is_shared => return Placement::AtOffset,
-            _ => Placement::Ambiguous,
+        let is_appending = file.appending.is_some();
+        if !is_appending && (overwrites || !file.is_shared) {
+            return Placement::AtOffset;
+        }
+        let placement = if is_appending && !overwrites && !follows_lookup {
+            Placement::AtEnd
+        } else {
+            Placement::Ambiguous
         };
         // The kernel splits a longer append, and sends no GETATTR between its parts.
         if len == IO_MAX {

@@ -116,9 +116,10 @@ impl Data {
 
     /// Records the size in the reply to a GETATTR on OpenBSD, at which `thread` may append.
     pub fn note_size(&mut self, ino: InodeNo, thread: u32, size: u64, is_resent: bool) {
-        match is_resent {
-            true => self.appends.note_possible_size(ino, thread, size),
-            false => self.appends.note_size(ino, thread, size),
+        if is_resent {
+            self.appends.note_possible_size(ino, thread, size);
+        } else {
+            self.appends.note_size(ino, thread, size);
         }
     }
 

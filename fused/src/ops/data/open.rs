@@ -215,7 +215,8 @@ impl Ops {
 
     /// Handles raftd's response to OPEN.  With `needs_name`, an unlinked file gives ESTALE.
     fn on_opened(&self, call: OpenCall, needs_name: bool, response: Response<'_>) {
-        let (ino, index) = (call.ino, response.index);
+        let ino = call.ino;
+        let index = response.index;
         let (attr, file, sums) = match response.result {
             Ok(FsRep::Opened { attr, file, sums }) => (attr, file, sums),
             Ok(rep) => (attr_of(rep), ino, Vec::new()),
@@ -258,7 +259,9 @@ impl Ops {
     /// Checks the permissions for a file that raftd has opened, and then opens it again, because
     /// that response is old by then.  The first pin keeps the file meanwhile.
     fn recheck_open(&self, mut call: OpenCall) {
-        let (ino, cred, pid) = (call.ino, call.cred, call.pid);
+        let ino = call.ino;
+        let cred = call.cred;
+        let pid = call.pid;
         let op = FsOp::Open {
             ino,
             write: call.flags & libc::O_ACCMODE != libc::O_RDONLY,
@@ -293,7 +296,8 @@ impl Ops {
             reply,
             ..
         } = call;
-        let (attr, index) = (file.attr, file.index);
+        let attr = file.attr;
+        let index = file.index;
         // OpenBSD does not implement FIFOs and devices on FUSE.  It would send their reads and
         // writes here, and the data would be lost.
         if state.cache_mode == CacheMode::Fused && !attr.is_file() && !attr.is_dir() {
@@ -331,9 +335,10 @@ impl Ops {
         let needs_size = is_shared || (state.data.cannot_map_direct && !opened.direct);
         let needs_size = needs_size && state.cache_mode == CacheMode::Kernel;
         drop(state);
-        match needs_size {
-            true => self.sync_size(pid, ino, ticket, then),
-            false => self.begin_size_check(pid, ino, ticket, then),
+        if needs_size {
+            self.sync_size(pid, ino, ticket, then);
+        } else {
+            self.begin_size_check(pid, ino, ticket, then);
         }
     }
 

@@ -90,9 +90,10 @@ fn prefix(data: &[u8], want: u32) -> &[u8] {
 impl State {
     /// The size that the kernel has, or 0 if it may be due to a pending mutation.
     fn settled_size(&mut self, ino: InodeNo) -> u64 {
-        match self.inodes.has_pending(ino) {
-            true => 0,
-            false => self.kernel_size(ino),
+        if self.inodes.has_pending(ino) {
+            0
+        } else {
+            self.kernel_size(ino)
         }
     }
 
@@ -120,7 +121,8 @@ impl State {
 
 impl Ops {
     fn queue_read(&self, read: BackingRead) {
-        let (ino, uid) = (read.ino, read.cred.uid);
+        let ino = read.ino;
+        let uid = read.cred.uid;
         self.reads
             .push(read, |number| DiskRead { number, ino, uid });
     }
@@ -160,12 +162,13 @@ impl Ops {
             state.locks.unwritten.note_first_read(ino);
         }
         let kept = state.locks.unwritten.find(ino, range.clone());
-        let reply: DataReply = match kept.is_empty() {
-            true => reply,
-            false => Box::new(move |read| match read {
+        let reply: DataReply = if kept.is_empty() {
+            reply
+        } else {
+            Box::new(move |read| match read {
                 Ok(data) => reply(Ok(&overlay(data, offset, &kept))),
                 Err(e) => reply(Err(e)),
-            }),
+            })
         };
         let resume: Wake = Box::new(move |ops| ops.read_now(cred, at, size, buffered, reply));
         let accessed = state.take_atime_due(&self.mount, ino);
@@ -330,7 +333,9 @@ impl Ops {
             drop(state);
             return (read.reply)(Ok(wanted));
         }
-        (read.is_retry, read.checksums, read.fill) = (true, None, None);
+        read.is_retry = true;
+        read.checksums = None;
+        read.fill = None;
         let resume: Wake = Box::new(|ops| ops.queue_read(read));
         let waits = state.inodes.wait_pending(ino, None, resume);
         drop(state);
@@ -339,7 +344,9 @@ impl Ops {
 
     /// Passes a read that could not be verified to raftd, which can repair corrupt blocks.
     fn fall_back_to_raftd(&self, read: BackingRead) {
-        let (cred, ino, offset) = (read.cred, read.ino, read.offset);
+        let cred = read.cred;
+        let ino = read.ino;
+        let offset = read.offset;
         self.read_via_raftd(cred, ino, offset, read.size, read.fill, read.reply);
     }
 

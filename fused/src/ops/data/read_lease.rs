@@ -143,7 +143,8 @@ impl Ops {
 
     /// Caches raftd's response to an open for reading, unless a change has overtaken it.
     pub(in crate::ops) fn cache_open(&self, state: &mut State, file: &OpenedFile) {
-        let (ino, index) = (file.attr.ino, file.index);
+        let ino = file.attr.ino;
+        let index = file.index;
         if !state.expects_read_lease() {
             return;
         }

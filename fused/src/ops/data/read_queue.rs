@@ -115,7 +115,8 @@ mod tests {
     #[test]
     fn a_read_is_reported_from_its_second_sample_until_it_ends() {
         let queue = ReadQueue::default();
-        let (ino, uid) = (InodeNo(2), 0);
+        let ino = InodeNo(2);
+        let uid = 0;
         let push = || queue.push((), |number| DiskRead { number, ino, uid });
         let sample = || Vec::from_iter(queue.sample().iter().map(|read| read.number));
         push();

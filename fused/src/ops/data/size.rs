@@ -43,7 +43,8 @@ impl State {
         let inode = self.inodes.get(ino);
         if let Some(inode) = inode.filter(|inode| inode.kernel_cache.is_uncacheable()) {
             let last = !stale && !inode.has_pending() && inode.is_newest(index);
-            let (cache, now) = (&inode.kernel_cache, Instant::now());
+            let cache = &inode.kernel_cache;
+            let now = Instant::now();
             self.data
                 .threads
                 .note_attr_reply(pid, ino, cache, last, now);
@@ -134,7 +135,8 @@ impl Ops {
 
     /// Waits for the postponed page invalidation of each `stale` inode, then for both queues.
     fn after_stale_pages(&self, mut stale: Vec<InodeNo>, ticket: Ticket, then: Box<dyn OnResume>) {
-        let (mut state, ino) = (lock(&self.state), stale.pop());
+        let mut state = lock(&self.state);
+        let ino = stale.pop();
         let id = self.defer_reply(&mut state, ticket, move |ops, done| match done {
             Ok(()) if ino.is_some() => ops.after_stale_pages(stale, ticket, then),
             done => then(ops, done),
@@ -181,7 +183,8 @@ impl Ops {
         if !uncacheable {
             return self.begin_size_check(pid, ino, ticket, then);
         }
-        let (cred, op) = (Cred::default(), FsOp::LastByte { ino });
+        let cred = Cred::default();
+        let op = FsOp::LastByte { ino };
         self.request_until(ticket.deadline, cred, op, move |ops, response| {
             let size = match eof_of(&response) {
                 Ok((size, _)) => size,
@@ -221,7 +224,8 @@ impl Ops {
     /// queuing a FUSE_NOTIFY_STORE of it, which follows an invalidation of the attributes.
     /// `begin_size_check` calls `then` once the kernel has processed both.
     fn push_eof(&self, pid: u32, ino: InodeNo, ticket: Ticket, then: impl OnResume) {
-        let (cred, op) = (Cred::default(), FsOp::LastByte { ino });
+        let cred = Cred::default();
+        let op = FsOp::LastByte { ino };
         self.request_until(ticket.deadline, cred, op, move |ops, response| {
             let (size, last) = match eof_of(&response) {
                 Ok(eof) => eof,
@@ -232,7 +236,8 @@ impl Ops {
                 inode.kernel_cache.begin_notify(None);
                 inode.kernel_cache.raise_min_size(size);
             }
-            let (data, eof) = (None, Some((size, last)));
+            let data = None;
+            let eof = Some((size, last));
             ops.invalidations.push_inval(ino, InodeInval { data, eof });
             drop(state);
             ops.begin_size_check(pid, ino, ticket, then);

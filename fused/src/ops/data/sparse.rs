@@ -63,7 +63,8 @@ fn validate(mode: i32, offset: u64, len: u64, kill_priv: KillPriv) -> Result<Fal
 impl Ops {
     /// Handles FALLOCATE.  Above `RESERVE_MAX` it is not atomic, so free space is checked first.
     pub fn fallocate(&self, caller: Caller, at: FilePos, len: u64, mode: i32, reply: Reply<()>) {
-        let (cred, file) = (caller.cred, (at.ino, at.fh));
+        let cred = caller.cred;
+        let file = (at.ino, at.fh);
         let kill_priv = self.kill_priv(caller, at.ino, cred.uid != 0);
         match validate(mode, at.offset, len, kill_priv) {
             Ok(what) if what.how != FallocateMode::Punch && what.len > RESERVE_MAX => {
@@ -104,7 +105,8 @@ impl Ops {
     /// goes in pieces, each after the previous one's response.  If one fails, earlier ones remain.
     fn allocate(&self, cred: Cred, file: OpenFile, mut what: Fallocate, reply: Reply<()>) {
         let (ino, fh) = file;
-        let (offset, mut rest) = (what.offset, None);
+        let offset = what.offset;
+        let mut rest = None;
         if what.how != FallocateMode::Punch && what.len > RESERVE_MAX {
             rest = Some(Fallocate {
                 offset: offset + RESERVE_MAX,

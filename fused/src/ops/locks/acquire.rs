@@ -92,9 +92,10 @@ impl Ops {
         // Register the owner before sending, so that any close from now on unlocks.
         let serial = state.locks.owners.begin_request(ino, owner, fh);
         drop(state);
-        let kind = match wait {
-            true => CallKind::LockWait,
-            false => CallKind::Read,
+        let kind = if wait {
+            CallKind::LockWait
+        } else {
+            CallKind::Read
         };
         let pid = caller.pid;
         let call = LockCall {
@@ -118,9 +119,10 @@ impl Ops {
         if is_guard_in_doubt || state.is_lock_in_doubt(ino, Some(fh)) {
             return self.after_lease(state, move |ops, renewed| {
                 let is_lost = lock(&ops.state).handles.has_lost_lock(fh);
-                match renewed.is_ok() && !is_lost {
-                    true => ops.prepare_lock(call),
-                    false => ops.end_lock(call, Err(Errno::EIO)),
+                if renewed.is_ok() && !is_lost {
+                    ops.prepare_lock(call)
+                } else {
+                    ops.end_lock(call, Err(Errno::EIO))
                 }
             });
         }
@@ -155,13 +157,16 @@ impl Ops {
         }
         drop(state);
         // An earlier unlock by the same owner must not release this lock.
-        let (serial, send) = (call.serial, Box::new(|ops: &Ops| ops.send_lock(call)));
+        let serial = call.serial;
+        let send = Box::new(|ops: &Ops| ops.send_lock(call));
         self.after_unlocks(ino, Some(owner), serial, send);
     }
 
     fn send_lock(&self, call: LockCall) {
-        let (LockIn { ino, owner, .. }, cred) = (call.lock_in, call.caller.cred);
-        let (call_id, wait) = (call.id, call.wait && !call.is_upgrade);
+        let LockIn { ino, owner, .. } = call.lock_in;
+        let cred = call.caller.cred;
+        let call_id = call.id;
+        let wait = call.wait && !call.is_upgrade;
         let op = FsOp::Lock {
             ino,
             owner,
@@ -170,9 +175,10 @@ impl Ops {
             kind: call.lock_in.kind,
             wait,
         };
-        let deadline = match wait {
-            true => Instant::now() + NO_TIMEOUT,
-            false => self.deadline(),
+        let deadline = if wait {
+            Instant::now() + NO_TIMEOUT
+        } else {
+            self.deadline()
         };
         let then = Completion::Callback(Box::new(|ops, response| ops.finish_lock(call, response)));
         let mut state = lock(&self.state);
@@ -193,7 +199,8 @@ impl Ops {
     /// Handles raftd's response to a lock request.  Success is reported only once the kernel's
     /// caches show the previous holder's writes.
     fn finish_lock(&self, call: LockCall, response: Response<'_>) {
-        let (LockIn { ino, fh, owner, .. }, pid) = (call.lock_in, call.caller.pid);
+        let LockIn { ino, fh, owner, .. } = call.lock_in;
+        let pid = call.caller.pid;
         let is_granted = response.result.is_ok();
         let holder = is_granted.then(|| self.find_holder(call.lock_in.pid));
         let mut state = lock(&self.state);
@@ -273,16 +280,19 @@ impl Ops {
     /// Replies to a lock call.  A grant that cannot be reported is undone, unless the owner has
     /// other locks on the file, which the grant may have replaced.
     fn end_lock(&self, call: LockCall, result: Result<(), Errno>) {
-        let (LockIn { ino, owner, .. }, reply) = (call.lock_in, call.reply.take());
+        let LockIn { ino, owner, .. } = call.lock_in;
+        let reply = call.reply.take();
         let mut state = lock(&self.state);
-        let result = match state.handles.has_lost_lock(call.lock_in.fh) {
-            true => Err(Errno::EIO),
-            false => result,
+        let result = if state.handles.has_lost_lock(call.lock_in.fh) {
+            Err(Errno::EIO)
+        } else {
+            result
         };
         let is_reported = reply.is_some() && result.is_ok();
-        match state.locks.owners.end_request(ino, owner, is_reported) {
-            true => self.unlock_owner(state, ino, owner, |_, _| ()),
-            false => drop(state),
+        if state.locks.owners.end_request(ino, owner, is_reported) {
+            self.unlock_owner(state, ino, owner, |_, _| ());
+        } else {
+            drop(state);
         }
         if let Some(reply) = reply {
             reply(result);
@@ -297,7 +307,8 @@ impl Ops {
         let Some(waiter) = state.locks.waiters.get_mut(&call) else {
             return;
         };
-        let (id, ino) = (waiter.request, waiter.ino);
+        let id = waiter.request;
+        let ino = waiter.ino;
         if !std::mem::replace(&mut waiter.interrupted, true) {
             // Give the request a deadline: without a quorum the cancellation cannot complete.
             self.set_deadline(&mut state, id, self.deadline());
@@ -323,17 +334,21 @@ impl Ops {
             kind: lock_in.kind,
         };
         let state = lock(&self.state);
-        let answer = match state.is_index_lock(lock_in.ino, lock_in.range) {
-            true => Some(Ok(state.index_conflict(&lock_in))),
-            false if state.joins_failed(&lock_in) => Some(Err(Errno::EIO)),
-            false => state.hides_connections(&lock_in).then_some(Ok(None)),
+        let answer = if state.is_index_lock(lock_in.ino, lock_in.range) {
+            Some(Ok(state.index_conflict(&lock_in)))
+        } else if state.joins_failed(&lock_in) {
+            Some(Err(Errno::EIO))
+        } else {
+            state.hides_connections(&lock_in).then_some(Ok(None))
         };
         let need = state
             .needed_guard(&lock_in)
             .filter(|_| lock_in.range == IN_USE);
         // The guard ends the locks of a dead writer first, so that SQLite empties the stored index.
         if let (None, Some(need)) = (answer, need.filter(|it| !state.uses_log(it.wal))) {
-            let (range, kind, pid) = (IN_USE, LockKind::Exclusive, 0);
+            let range = IN_USE;
+            let kind = LockKind::Exclusive;
+            let pid = 0;
             let refusal = Ok(Some(LockInfo { range, kind, pid }));
             let again = move |ops: &Ops, result| match result {
                 Ok(()) => ops.test_lock(cred, lock_in, reply),

@@ -60,7 +60,9 @@ impl Unwritten {
         self.remove(ino, offset..offset + pages.len() as u64);
         let fits = self.0.len() * PIECE + pages.len() <= KEPT_MAX;
         let pieces = (offset..).step_by(PIECE).zip(pages.chunks(PIECE));
-        (pieces.filter(|_| fits)).for_each(|(offset, bytes)| self.insert(ino, offset, bytes));
+        pieces
+            .filter(|_| fits)
+            .for_each(|(offset, bytes)| self.insert(ino, offset, bytes));
         fits
     }
 
@@ -216,7 +218,8 @@ mod tests {
 
     #[test]
     fn reads_at_any_offset_see_the_kept_bytes() {
-        let (mut kept, ino) = (Unwritten::default(), InodeNo(2));
+        let mut kept = Unwritten::default();
+        let ino = InodeNo(2);
         kept.keep(ino, 4096, &[7; 4100]);
         kept.keep(InodeNo(3), 0, &vec![9; KEPT_MAX]);
         assert!(kept.has(ino, 4096) && !kept.has(InodeNo(3), 0));

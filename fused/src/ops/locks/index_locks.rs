@@ -28,7 +28,11 @@ use common::lock::{LockInfo, LockRange};
 impl State {
     /// Whether the mount grants the locks on this `range` of `ino`.
     pub(super) fn is_index_lock(&self, ino: InodeNo, range: LockRange) -> bool {
-        let is_user = |wal| (self.locks.owners).holds(wal, GUARD_OWNER, LockRange::WAL_USER);
+        let is_user = |wal| {
+            self.locks
+                .owners
+                .holds(wal, GUARD_OWNER, LockRange::WAL_USER)
+        };
         range.is_within(&TRANSACTION) && self.log_of(ino).is_some_and(is_user)
     }
 
@@ -57,12 +61,10 @@ impl State {
     }
 
     pub(super) fn lock_index(&mut self, request: &LockIn) {
-        let (
-            LockIn {
-                ino, owner, range, ..
-            },
-            owners,
-        ) = (*request, &mut self.locks.owners);
+        let LockIn {
+            ino, owner, range, ..
+        } = *request;
+        let owners = &mut self.locks.owners;
         owners.granted(ino, owner, request.fh);
         owners.add_range(ino, owner, recorded(range, Shared));
         match request.kind {
@@ -76,7 +78,9 @@ impl State {
             .into_iter()
             .filter(|_| range.overlaps(&TRANSACTION))
         {
-            (self.locks.owners).remove_range(ino, owner, recorded(range, kind));
+            self.locks
+                .owners
+                .remove_range(ino, owner, recorded(range, kind));
         }
     }
 }

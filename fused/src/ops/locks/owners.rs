@@ -230,7 +230,9 @@ impl<W> LockOwners<W> {
     /// The owners that rely on a lock of any part of `range`.
     pub fn holders_of(&self, ino: InodeNo, range: LockRange) -> impl Iterator<Item = u64> + '_ {
         let owners = self.table.keys().filter(move |(of, _)| *of == ino);
-        (owners.map(|(_, owner)| *owner)).filter(move |owner| self.holds(ino, *owner, range))
+        owners
+            .map(|(_, owner)| *owner)
+            .filter(move |owner| self.holds(ino, *owner, range))
     }
 
     pub fn is_held(&self, ino: InodeNo, range: LockRange) -> bool {
@@ -290,7 +292,8 @@ impl<W> LockOwners<W> {
         let Some(owned) = self.table.get_mut(&(ino, owner)) else {
             return;
         };
-        (owned.may_hold, owned.is_reported) = (false, false);
+        owned.may_hold = false;
+        owned.is_reported = false;
         owned.ranges.clear();
         owned.processes.clear();
         let handles: BTreeSet<Fh> = std::mem::take(&mut owned.handles).into_keys().collect();
@@ -352,7 +355,8 @@ impl<W> LockOwners<W> {
     pub fn begin_unlock(&mut self, ino: InodeNo, owner: u64) -> Serial {
         let owned = self.table.get(&(ino, owner));
         let was_held = owned.is_some_and(OwnerLocks::is_held_in_raftd);
-        let (serial, waiters) = (self.next_serial(), Vec::new());
+        let serial = self.next_serial();
+        let waiters = Vec::new();
         self.unlocks.entry(ino).or_default().push(Unlock {
             serial,
             owner,

@@ -139,7 +139,8 @@ impl State {
             Exclusive => range == CHECKPOINT || range == WRITE && holds(READ),
             Shared => range.is_within(&READ) && holds(WRITE),
         };
-        let (wal, kind) = (self.log_of(ino)?, if writes { Exclusive } else { Shared });
+        let wal = self.log_of(ino)?;
+        let kind = if writes { Exclusive } else { Shared };
         Some(Need { wal, kind })
     }
 

@@ -111,13 +111,15 @@ impl State {
         let index = self.sibling(wal, b"-wal", b"-shm");
         let database = self.sibling(wal, b"-wal", b"");
         let turn = self.locks.turns.entry(wal).or_default();
-        (turn.index, turn.database) = (index.or(turn.index), database.or(turn.database));
+        turn.index = index.or(turn.index);
+        turn.database = database.or(turn.database);
         turn
     }
 
     /// Admits a lock `request`, which keeps the guard here until `Ops::end_admission`.
     pub(super) fn admit(&mut self, request: &LockIn, Need { wal, kind }: Need) -> Result<(), Step> {
-        let (has_guard, owners) = (self.has_guard(wal, kind), &self.locks.owners);
+        let has_guard = self.has_guard(wal, kind);
+        let owners = &self.locks.owners;
         // Without a connection here, another mount may have emptied the stored index.
         let joins = request.range == IN_USE && !owners.is_held(request.ino, IN_USE);
         let has_header = self.locks.unwritten.unread_header(request.ino).is_some();
@@ -169,7 +171,8 @@ impl State {
 
     /// Whether a connection relies on no other mount getting a guard of the `wanted` kind.
     fn is_in_transaction(&self, wal: InodeNo, index: InodeNo, wanted: LockKind) -> bool {
-        let (owners, turn) = (&self.locks.owners, self.locks.turns.get(&wal));
+        let owners = &self.locks.owners;
+        let turn = self.locks.turns.get(&wal);
         let database = turn.and_then(|turn| turn.database);
         let awaits_read = turn.is_some_and(|turn| turn.awaits_read);
         turn.is_some_and(|turn| turn.admitted.iter().any(|kind| conflict(*kind, wanted)))
@@ -231,18 +234,24 @@ impl Ops {
         let end = Box::new(move |ops: &Ops, result: Result<(), Errno>| {
             let mut state = lock(&ops.state);
             let turn = state.turn(wal);
-            (turn.change, turn.last_use) = (None, Some(Instant::now()));
+            turn.change = None;
+            turn.last_use = Some(Instant::now());
             turn.credit = if result.is_ok() { CREDIT } else { 0 };
             turn.awaits_read &= result.is_err();
             drop(state);
             then(ops, result);
             ops.review_turn(lock(&ops.state), wal);
         });
-        match is_held {
-            true if is_upgrade => self.request_guard(state, wal, Exclusive, end),
-            true => self.reset_turn(state, wal, end),
-            false if met_deadlock => self.request_guard(state, wal, Exclusive, end),
-            false => self.request_guard(state, wal, Shared, end),
+        if is_held {
+            if is_upgrade {
+                self.request_guard(state, wal, Exclusive, end);
+            } else {
+                self.reset_turn(state, wal, end);
+            }
+        } else if met_deadlock {
+            self.request_guard(state, wal, Exclusive, end);
+        } else {
+            self.request_guard(state, wal, Shared, end);
         }
     }
 
@@ -270,7 +279,8 @@ impl Ops {
             drop(state);
             return then(self, Err(Errno::EIO));
         };
-        let (owner, is_new) = (GUARD_OWNER, !state.has_guard(ino, Shared));
+        let owner = GUARD_OWNER;
+        let is_new = !state.has_guard(ino, Shared);
         let has_waited = state
             .turn(ino)
             .timed_out
@@ -327,7 +337,8 @@ impl Ops {
             wait,
         };
         let send = move |ops: &Ops| {
-            let (cred, done) = (ops.opener_cred(fh), Completion::Callback(Box::new(done)));
+            let cred = ops.opener_cred(fh);
+            let done = Completion::Callback(Box::new(done));
             let mut state = lock(&ops.state);
             let id = ops.register(&mut state, ops.deadline(), &op, done);
             if wait {
@@ -414,7 +425,8 @@ impl Ops {
         else {
             return;
         };
-        let (waiters, is_unused) = (std::mem::take(&mut turn.waiters), turn.admitted.is_empty());
+        let waiters = std::mem::take(&mut turn.waiters);
+        let is_unused = turn.admitted.is_empty();
         let idle_at = turn
             .last_use
             .filter(|_| turn.credit > 0)
@@ -473,11 +485,17 @@ impl Ops {
             ops.review_turn(state, wal);
         };
         if is_downgrade {
-            (state.locks.owners).remove_range(wal, GUARD_OWNER, guard_end(Exclusive));
+            state
+                .locks
+                .owners
+                .remove_range(wal, GUARD_OWNER, guard_end(Exclusive));
             return self.request_guard(state, wal, Shared, Box::new(move |ops: &Ops, _| end(ops)));
         }
         // In this order, so that no successor finds a guard without its index.
-        (state.locks.owners).remove_range(wal, GUARD_OWNER, LockRange::WAL_GUARD);
+        state
+            .locks
+            .owners
+            .remove_range(wal, GUARD_OWNER, LockRange::WAL_GUARD);
         // The next guard replaces this header before it is used.  It need only be valid, or the holder
         // of `WRITE` would decide on a rebuild now.
         state.locks.unwritten.reset(index, &header::restarted());

@@ -138,9 +138,10 @@ impl Ops {
             unlocks.push(Unlock::begin_all(&mut state, ino, owner));
         }
         state.release_index(ino);
-        let waiters = match state.expects_release(ino) {
-            true => None,
-            false => state.locks.release_waiters.remove(&ino),
+        let waiters = if state.expects_release(ino) {
+            None
+        } else {
+            state.locks.release_waiters.remove(&ino)
         };
         drop(state);
         for mut unlock in unlocks {
@@ -186,11 +187,12 @@ impl Ops {
         let may_follow =
             state.has_only_control_writes(ino) && state.locks.owners.count_unlocks(ino, owner) == 1;
         drop(state);
-        match may_follow && self.calls.abandoned_changes().is_empty() {
-            true => send(self, UnlockStage::BehindWrites),
-            false => self.after_abandoned(move |ops| {
+        if may_follow && self.calls.abandoned_changes().is_empty() {
+            send(self, UnlockStage::BehindWrites);
+        } else {
+            self.after_abandoned(move |ops| {
                 ops.after_writes(ino, move |ops| send(ops, UnlockStage::Sent))
-            }),
+            });
         }
     }
 

@@ -133,7 +133,8 @@ mod tests {
     #[test]
     fn each_stream_keeps_its_initial_end() {
         let mut l = DirStreams::default();
-        let (a, b) = (l.open(DIR), l.open(DIR));
+        let a = l.open(DIR);
+        let b = l.open(DIR);
         assert_eq!(l.end(DIR, a, START, Cookie(5)), Cookie(5));
         assert_eq!(l.end(DIR, b, START, Cookie(7)), Cookie(7));
         assert_eq!(l.end(DIR, a, Cookie(4), Cookie(9)), Cookie(5));
@@ -153,7 +154,8 @@ mod tests {
     #[test]
     fn caching_needs_a_common_end() {
         let mut l = DirStreams::default();
-        let (a, b) = (l.open(DIR), l.open(DIR));
+        let a = l.open(DIR);
+        let b = l.open(DIR);
         l.end(DIR, a, START, Cookie(5));
         assert!(!l.may_cache(DIR, Cookie(6)), "a stream ends earlier");
         // Unread and new streams may be served from the cached listing.

@@ -53,8 +53,10 @@ pub(in crate::ops) struct Create {
 impl Ops {
     /// Opens the existing file, or creates one after all if it has been removed again.
     pub(super) fn open_existing(&self, create: Create) {
-        let (parent, name) = (create.parent, create.name.clone());
-        let (deadline, cred) = (create.deadline, create.caller.cred);
+        let parent = create.parent;
+        let name = create.name.clone();
+        let deadline = create.deadline;
+        let cred = create.caller.cred;
         let op = FsOp::LookupCurrent { parent, name };
         self.request_until(deadline, cred, op, move |ops, response| {
             let attr = match response.result {
@@ -82,7 +84,8 @@ impl Ops {
         op: FsOp,
         next: impl FnOnce(&Ops, Create, Response<'_>) + Send + 'static,
     ) {
-        let (deadline, cred) = (create.deadline, create.caller.cred);
+        let deadline = create.deadline;
+        let cred = create.caller.cred;
         self.request_until(deadline, cred, op, move |ops, response| {
             match response.result {
                 Ok(_) | Err(FsError::NoAttr) => next(ops, create, response),
@@ -99,36 +102,46 @@ impl Ops {
                 let is_shared = dir.mode & S_ISVTX != 0 && dir.mode & 0o022 != 0;
                 is_shared && ![dir.uid, create.caller.cred.uid].contains(&attr.uid)
             };
-            match response.result.map(attr_of).map_or(true, is_foreign) {
-                true => ops.fail_existing(create, attr.ino, FsError::NoPermission),
-                false => ops.check_permission(create, attr),
+            if response.result.map(attr_of).map_or(true, is_foreign) {
+                ops.fail_existing(create, attr.ino, FsError::NoPermission)
+            } else {
+                ops.check_permission(create, attr)
             }
         });
     }
 
     fn check_permission(&self, create: Create, attr: Attr) {
-        let (ino, name) = (attr.ino, ACL_ACCESS.to_vec());
+        let ino = attr.ino;
+        let name = ACL_ACCESS.to_vec();
         let op = FsOp::Getxattr { ino, name };
         self.step(create, ino, op, move |ops, create, response| {
-            let (caller, wanted) = (create.caller, wanted_by(create.flags));
+            let caller = create.caller;
+            let wanted = wanted_by(create.flags);
             // On an idmapped mount, the groups in /proc are not translated as the caller's IDs are.
             let is_mapped = ops.allows_idmap() && ops.current_cred(caller.pid) != caller.cred;
-            let is_member = |group| match is_mapped {
-                true => (group == caller.cred.gid).then_some(true),
-                false => ops.is_in_group(caller, group),
+            let is_member = |group| {
+                if is_mapped {
+                    (group == caller.cred.gid).then_some(true)
+                } else {
+                    ops.is_in_group(caller, group)
+                }
             };
-            let (access, uid) = (Access::of(&attr), caller.cred.uid);
-            match is_permitted(access, response.data, uid, is_member, wanted) {
-                true if wanted & WRITE != 0 => ops.check_not_running(create, ino),
-                true => ops.truncate_existing(create, ino),
-                false => ops.fail_existing(create, ino, FsError::NoPermission),
+            let access = Access::of(&attr);
+            let uid = caller.cred.uid;
+            if !is_permitted(access, response.data, uid, is_member, wanted) {
+                ops.fail_existing(create, ino, FsError::NoPermission)
+            } else if wanted & WRITE != 0 {
+                ops.check_not_running(create, ino)
+            } else {
+                ops.truncate_existing(create, ino)
             }
         });
     }
 
     /// Opens the file for a moment, which raftd refuses if another mount executes it.
     fn check_not_running(&self, create: Create, ino: InodeNo) {
-        let (write, looked_up) = (true, LookedUp::Pinned);
+        let write = true;
+        let looked_up = LookedUp::Pinned;
         let op = FsOp::Open {
             ino,
             write,
@@ -142,10 +155,10 @@ impl Ops {
 
     /// Truncates the file if the flags say so, and replies with its current attributes.
     fn truncate_existing(&self, create: Create, ino: InodeNo) {
-        let (caller, truncates) = (create.caller, create.flags & libc::O_TRUNC != 0);
-        let op = match truncates {
-            false => FsOp::Getattr { ino },
-            true => FsOp::Setattr {
+        let caller = create.caller;
+        let truncates = create.flags & libc::O_TRUNC != 0;
+        let op = if truncates {
+            FsOp::Setattr {
                 ino,
                 set: SetAttr {
                     size: Some(0),
@@ -155,7 +168,9 @@ impl Ops {
                 },
                 early: false,
                 owner: None,
-            },
+            }
+        } else {
+            FsOp::Getattr { ino }
         };
         self.step(create, ino, op, move |ops, create, response| {
             let as_of = response.as_of();
@@ -171,7 +186,11 @@ impl Ops {
             let mut state = lock(&ops.state);
             // Linux accepts these attributes even if the inode was invalidated meanwhile.
             entry.attr_ttl = Ttl::ZERO;
-            (state.inodes.get_or_new(ino).kernel_cache).local_change(Instant::now());
+            state
+                .inodes
+                .get_or_new(ino)
+                .kernel_cache
+                .local_change(Instant::now());
             // The pin of the lookup becomes that of the handle.
             let mut opened = state.open_handle(ino, create.flags);
             opened.no_flush = false;

@@ -66,7 +66,9 @@ impl Ops {
         if is_linux && is_dot(at.name) {
             return self.lookup_by_handle(caller, at, reply);
         }
-        let (parent, name, tries) = (at.parent, at.name.to_vec(), LOOKUP_TRIES);
+        let parent = at.parent;
+        let name = at.name.to_vec();
+        let tries = LOOKUP_TRIES;
         let lookup = Lookup {
             caller,
             parent,
@@ -109,7 +111,8 @@ impl Ops {
         let Some(ino) = cached else {
             return self.begin_lookup(lookup);
         };
-        let (cred, op) = (lookup.caller.cred, FsOp::Getattr { ino });
+        let cred = lookup.caller.cred;
+        let op = FsOp::Getattr { ino };
         self.request(cred, op, move |ops, response| {
             let as_of = response.as_of();
             let attr = match response.result {
@@ -119,7 +122,8 @@ impl Ops {
             };
             let has_mounts = !ops.mount.strict && ops.find_mount(ino).is_some();
             let mut state = lock(&ops.state);
-            let (names, at) = (&state.names, Dentry::new(lookup.parent, &lookup.name));
+            let names = &state.names;
+            let at = Dentry::new(lookup.parent, &lookup.name);
             if names.target(at.parent, at.name).is_none() && names.aliased(at).is_some() {
                 // The kernel moves the directory to its alias.
                 drop(state);
@@ -148,19 +152,24 @@ impl Ops {
     /// Looks the name up in raftd: in its local state, unless `is_leased`.  Repeats that if the name
     /// changes before the response arrives, because its inode may be gone by then.
     fn request_lookup(&self, mut lookup: Lookup, is_leased: bool) {
-        let (Caller { cred, pid }, began) = (lookup.caller, Instant::now());
-        let (parent, name) = (lookup.parent, lookup.name.clone());
+        let Caller { cred, pid } = lookup.caller;
+        let began = Instant::now();
+        let parent = lookup.parent;
+        let name = lookup.name.clone();
         let cached = lock(&self.state).names.target(parent, &name);
-        let op = match is_leased {
-            true => FsOp::LookupLeased { parent, name },
-            false => FsOp::Lookup { parent, name },
+        let op = if is_leased {
+            FsOp::LookupLeased { parent, name }
+        } else {
+            FsOp::Lookup { parent, name }
         };
         self.request(cred, op, move |ops, response| {
-            let (as_of, found) = (response.as_of(), response.result.map(attr_of));
+            let as_of = response.as_of();
+            let found = response.result.map(attr_of);
             let mut state = lock(&ops.state);
             state.note_walk_wait(pid, began);
             let is_verified = is_leased || !state.needs_lease;
-            let (at, index) = (Dentry::new(parent, &lookup.name), as_of.index);
+            let at = Dentry::new(parent, &lookup.name);
+            let index = as_of.index;
             match &found {
                 Ok(attr) => state.names.walks.note_lookup(pid, is_verified).found = Some(attr.ino),
                 Err(FsError::NotFound) => state.note_missing(response.ticket.id, at, index),
@@ -188,7 +197,8 @@ impl Ops {
     }
 
     fn reply_found(&self, lookup: Lookup, attr: Attr, as_of: AsOf) {
-        let (pid, at) = (lookup.caller.pid, Dentry::new(lookup.parent, &lookup.name));
+        let pid = lookup.caller.pid;
+        let at = Dentry::new(lookup.parent, &lookup.name);
         let entry = self.entry_out(pid, at, attr, as_of);
         lock(&self.state).note_attr_reply(pid, entry.attr.ino, as_of.index);
         (lookup.reply)(Ok(entry));
@@ -196,7 +206,8 @@ impl Ops {
 
     /// Replies that the name does not exist as of log `index`.
     fn reply_missing(&self, lookup: Lookup, index: u64) {
-        let (parent, name) = (lookup.parent, &lookup.name);
+        let parent = lookup.parent;
+        let name = &lookup.name;
         let mut state = lock(&self.state);
         state.names.gates.note_reply(Dentry::new(parent, name));
         state.names.dentries.remove(parent, name, index);
@@ -217,7 +228,8 @@ impl Ops {
         };
         state.inodes.looked_up(attr.ino);
         let walk = state.names.walks.note_lookup(lookup.caller.pid, false);
-        (walk.found, walk.error) = (Some(attr.ino), Some(e));
+        walk.found = Some(attr.ino);
+        walk.error = Some(e);
         drop(state);
         (lookup.reply)(Ok(AttrOut::uncached(attr).into()));
     }
@@ -283,7 +295,8 @@ impl Ops {
     /// A lookup with which Linux resolves a file handle: "." in an inode that it does not have, or
     /// ".." to connect a directory to the tree.  Neither tells by which name the inode is known.
     fn lookup_by_handle(&self, caller: Caller, at: Dentry, reply: Reply<EntryOut>) {
-        let (parent, name) = (at.parent, at.name.to_vec());
+        let parent = at.parent;
+        let name = at.name.to_vec();
         let op = FsOp::Lookup { parent, name };
         self.request(caller.cred, op, |ops, response| {
             let as_of = response.as_of();

@@ -86,7 +86,8 @@ impl Names {
 
     pub fn end_pinned_request(&mut self, ino: InodeNo) {
         if let Some(pin) = self.pins.get_mut(&ino) {
-            (pin.age, pin.requests) = (0, pin.requests.saturating_sub(1));
+            pin.age = 0;
+            pin.requests = pin.requests.saturating_sub(1);
         }
     }
 
@@ -98,12 +99,14 @@ impl Names {
 
     /// Ages the pins.  Returns those that have ended, and must be released.
     pub(super) fn sweep_pins(&mut self, mut use_of: impl FnMut(InodeNo) -> Use) -> Vec<InodeNo> {
-        let (mut ended, has_room) = (Vec::new(), self.pins.len() <= CACHED_MAX);
+        let mut ended = Vec::new();
+        let has_room = self.pins.len() <= CACHED_MAX;
         self.pins.retain(|ino, pin| {
             let used = use_of(*ino);
-            pin.age = match used == Use::Awaited || pin.requests > 0 {
-                true => 0,
-                false => pin.age + 1,
+            pin.age = if used == Use::Awaited || pin.requests > 0 {
+                0
+            } else {
+                pin.age + 1
             };
             let is_cached = used == Use::Cached && has_room && pin.age <= CACHED_AGE_MAX;
             let is_kept = pin.age <= AGE_MAX || is_cached;
@@ -166,7 +169,8 @@ mod tests {
 
     #[test]
     fn a_pin_does_not_age_while_a_call_waits() {
-        let (mut pins, ino) = (Names::default(), InodeNo(2));
+        let mut pins = Names::default();
+        let ino = InodeNo(2);
         let lasts = |pins: &mut Names, used| (0..1000).find(|_| pins.sweep_pins(|_| used) == [ino]);
         assert!(pins.pin(ino) && !pins.pin(ino));
         assert_eq!(lasts(&mut pins, Use::Awaited), None);

@@ -194,7 +194,8 @@ mod tests {
     #[test]
     fn a_late_answer_is_not_taken_for_the_next() {
         let (ours, theirs) = common::sys::socket::socketpair().unwrap();
-        let (connection, mut process) = (Connection::new(ours.into()), File::from(theirs));
+        let connection = Connection::new(ours.into());
+        let mut process = File::from(theirs);
         let ask = |path| connection.ask(path, Duration::ZERO);
         assert_eq!([ask(b"a"), ask(b"b")], [None, None]);
         process.write_all(&[Reach::All as u8, DONE, STALE]).unwrap();

@@ -108,7 +108,9 @@ impl Names {
     /// The path below `root` at which the kernel has last found `ino`.
     fn cached_path(&self, root: &[u8], ino: InodeNo) -> Option<Vec<u8>> {
         let upward = Vec::from_iter(self.dentries.upward(ino));
-        let path = (upward.iter()).rfold(root.to_vec(), |dir, (_, name)| follow::join(&dir, name));
+        let path = upward
+            .iter()
+            .rfold(root.to_vec(), |dir, (_, name)| follow::join(&dir, name));
         (upward.last().map_or(ino, |top| top.0) == InodeNo::ROOT).then_some(path)
     }
 
@@ -143,7 +145,9 @@ impl Names {
 
     /// Records a request which shows that OpenBSD has completed the lookup of `ino` for `thread`.
     pub fn note_arrival(&mut self, ino: InodeNo, thread: u32) {
-        (self.open_parents.tree).note_arrival(ino, thread, Instant::now());
+        self.open_parents
+            .tree
+            .note_arrival(ino, thread, Instant::now());
     }
 
     pub fn note_takeover(&mut self) {

@@ -57,7 +57,10 @@ impl Ops {
         if let Err(e) = check_name(at.name) {
             return reply(Err(errno(e)));
         }
-        let (parent, name, done, pid) = (at.parent, at.name.to_vec(), op.clone(), caller.pid);
+        let parent = at.parent;
+        let name = at.name.to_vec();
+        let done = op.clone();
+        let pid = caller.pid;
         self.send_create(caller, parent, op, move |ops, response| {
             let entry = ops.finish_entry(pid, &done, Dentry::new(parent, &name), response);
             reply(ops.or_retry(pid, entry, Errno::ENOENT));
@@ -72,7 +75,8 @@ impl Ops {
         at: Dentry,
         response: Response,
     ) -> Result<EntryOut, FsError> {
-        let (as_of, attr) = (response.as_of(), attr_of(response.result?));
+        let as_of = response.as_of();
+        let attr = attr_of(response.result?);
         let mut state = lock(&self.state);
         state.local_mutation(op, response.dirs, as_of.index);
         let linked = matches!(op, FsOp::Link { .. });
@@ -84,9 +88,10 @@ impl Ops {
             self.forget(entry.attr.ino, 1);
         }
         if let Some(inode) = lock(&self.state).inodes.get(entry.attr.ino) {
-            match linked {
-                true => inode.kernel_cache.local_change(Instant::now()),
-                false => inode.kernel_cache.created(Instant::now()),
+            if linked {
+                inode.kernel_cache.local_change(Instant::now());
+            } else {
+                inode.kernel_cache.created(Instant::now());
             }
         }
         if linked {
@@ -101,7 +106,8 @@ impl Ops {
         let is_openbsd = self.cache_mode() == CacheMode::Fused;
         // OpenBSD creates regular files with MKNOD and then sends OPEN.  Do both in one request.
         if mode & S_IFMT == S_IFREG && is_openbsd {
-            let (pid, flags) = (caller.pid, libc::O_RDWR | libc::O_EXCL);
+            let pid = caller.pid;
+            let flags = libc::O_RDWR | libc::O_EXCL;
             let then = move |ops: &Ops, created: Result<(EntryOut, OpenOut), Errno>| {
                 reply(created.map(|(entry, opened)| {
                     ops.keep_preopened(pid, entry.attr.ino, opened.fh);
@@ -150,7 +156,8 @@ impl Ops {
     /// Fails with the unreported error of an acknowledged write: a program that publishes an open
     /// file, as with O_TMPFILE, would otherwise learn only at close that it is incomplete.
     pub fn link(&self, caller: Caller, ino: InodeNo, at: Dentry, reply: Reply<EntryOut>) {
-        let (parent, name) = (at.parent, at.name.to_vec());
+        let parent = at.parent;
+        let name = at.name.to_vec();
         let send = move |ops: &Ops| {
             let failed = lock(&ops.state).handles.any_error(ino);
             if let Some(e) = failed {
@@ -200,7 +207,8 @@ impl Ops {
             flags,
             ..
         } = create;
-        let (name, excl) = (create.name.clone(), flags & libc::O_EXCL != 0);
+        let name = create.name.clone();
+        let excl = flags & libc::O_EXCL != 0;
         let op = FsOp::Create {
             parent,
             name: name.clone(),
@@ -208,7 +216,8 @@ impl Ops {
             umask,
             excl,
         };
-        let (done, pid) = (op.clone(), caller.pid);
+        let done = op.clone();
+        let pid = caller.pid;
         self.send_create(caller, parent, op, move |ops, response| {
             let ticket = response.ticket;
             let entry = match ops.finish_entry(pid, &done, Dentry::new(parent, &name), response) {
@@ -223,7 +232,8 @@ impl Ops {
             let mut state = lock(&ops.state);
             let keep_cache = state.may_keep_cache(&entry.attr);
             let mut opened = state.open_handle(ino, flags);
-            (opened.keep_cache, opened.no_flush) = (keep_cache, false);
+            opened.keep_cache = keep_cache;
+            opened.no_flush = false;
             // The creator's SETATTRs are acknowledged early, so its close waits.
             state.handles.set_creator(opened.fh, pid);
             state.inodes.activate(ino).created_by = Some(opened.fh);
@@ -242,12 +252,14 @@ impl Ops {
     }
 
     pub fn unlink(&self, caller: Caller, at: Dentry, reply: Reply<()>) {
-        let (parent, name) = (at.parent, at.name.to_vec());
+        let parent = at.parent;
+        let name = at.name.to_vec();
         self.remove_entry(caller, FsOp::Unlink { parent, name }, reply);
     }
 
     pub fn rmdir(&self, caller: Caller, at: Dentry, reply: Reply<()>) {
-        let (parent, name) = (at.parent, at.name.to_vec());
+        let parent = at.parent;
+        let name = at.name.to_vec();
         self.remove_entry(caller, FsOp::Rmdir { parent, name }, reply);
     }
 
@@ -292,7 +304,8 @@ impl Ops {
         if let Some(moved) = cached {
             return then(self, Ok(moved));
         }
-        let (parent, name) = (from.parent, from.name.to_vec());
+        let parent = from.parent;
+        let name = from.name.to_vec();
         self.request(caller.cred, FsOp::Lookup { parent, name }, |ops, found| {
             then(ops, found.result.map(attr_of));
         });
@@ -303,7 +316,8 @@ impl Ops {
         if let Err(e) = op.edit().names().try_for_each(|(_, name)| check_name(name)) {
             return reply(Err(errno(e)));
         }
-        let (done, pid) = (op.clone(), caller.pid);
+        let done = op.clone();
+        let pid = caller.pid;
         self.end_lookups(pid, &op);
         let then = move |ops: &Ops, response: Response<'_>| {
             if response.result.is_ok() {
@@ -348,7 +362,8 @@ impl Ops {
                 Ok(rep) => attr_of(rep),
                 Err(e) => return reply(Err(e)),
             };
-            let (ino, mut state) = (attr.ino, lock(&ops.state));
+            let ino = attr.ino;
+            let mut state = lock(&ops.state);
             let out = state.attr_out_of_lookup(attr, as_of);
             if let Some(cache) = state.inodes.kernel_cache(ino) {
                 cache.created(Instant::now());

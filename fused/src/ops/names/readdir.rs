@@ -78,7 +78,9 @@ impl Ops {
         plus: bool,
         reply: Reply<ReaddirOut>,
     ) {
-        let (ino, fh, after) = (at.ino, at.fh, Cookie(at.offset));
+        let ino = at.ino;
+        let fh = at.fh;
+        let after = Cookie(at.offset);
         let mut state = lock(&self.state);
         if state.cache_mode == CacheMode::Kernel {
             state.inodes.get_or_new(ino).listed = true;
@@ -102,7 +104,8 @@ impl Ops {
                 let at_cached_end = entries.is_empty() && state.kernel_caches_listing(ino);
                 let partial_end = at_cached_end && !state.names.dir_streams.may_cache(ino, last);
                 drop(state);
-                let (index, cache) = (response.index, response.cache);
+                let index = response.index;
+                let cache = response.cache;
                 let as_of = AsOf { index, cache };
                 let entries = ops.dirents_out(ino, entries, size as usize, plus, as_of);
                 reply(Ok(ReaddirOut {

@@ -73,9 +73,10 @@ impl Walks {
     }
 
     pub fn note_lookup(&mut self, pid: u32, is_verified: bool) -> &mut Walk {
-        let unverified_until = match is_verified {
-            false => Some(Instant::now() + UNVERIFIED_TIME),
-            true => self.get(pid).and_then(|walk| walk.unverified_until),
+        let unverified_until = if is_verified {
+            self.get(pid).and_then(|walk| walk.unverified_until)
+        } else {
+            Some(Instant::now() + UNVERIFIED_TIME)
         };
         if self.recent.len() >= THREADS_MAX {
             self.older = std::mem::take(&mut self.recent);

@@ -31,9 +31,14 @@ impl Ops {
         state.takeover.has_reconnected = true;
         self.invalidations.note_root_attrs();
         state.names.note_takeover();
-        let (mut unapplied, mut ranges, mut users) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut unreported, mut lockers, mut rollbacks) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut permissions, is_gated) = (Vec::new(), kernel_caches && state.needs_lease);
+        let mut unapplied = Vec::new();
+        let mut ranges = Vec::new();
+        let mut users = Vec::new();
+        let mut unreported = Vec::new();
+        let mut lockers = Vec::new();
+        let mut rollbacks = Vec::new();
+        let mut permissions = Vec::new();
+        let is_gated = kernel_caches && state.needs_lease;
         let mut holders = Vec::new();
         let mut mappers = Vec::new();
         let mut fences = Vec::new();
@@ -50,7 +55,10 @@ impl Ops {
             Fact::OldName { parent, name } => {
                 if is_gated {
                     // Its inode is not recorded, and the root stands for one that stays known.
-                    (state.names.gates).inherit(Dentry::new(parent, name), InodeNo::ROOT);
+                    state
+                        .names
+                        .gates
+                        .inherit(Dentry::new(parent, name), InodeNo::ROOT);
                 }
                 self.invalidations.push_entry(parent, name, None);
                 state.names.restore(fact);
@@ -126,7 +134,8 @@ impl Ops {
             state.handles.fail(*ino, *fh, FsError::Io);
         }
         if !unapplied.is_empty() {
-            let (point, count) = (self.mount.point.display(), unapplied.len());
+            let point = self.mount.point.display();
+            let count = unapplied.len();
             log_warnx!("mount {point}: {count} acknowledged writes: possibly lost with fused");
         }
         let mut pinned: Vec<_> = state.handles.inodes().collect();

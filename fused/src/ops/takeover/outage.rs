@@ -87,7 +87,8 @@ pub(in crate::ops) fn start(ops: &Arc<Ops>) {
         while !state.takeover.is_outage() && !state.locks.has_lease_ended() {
             state = wait_timeout(&ops.outage_changed, state, LEASE_TICK);
         }
-        let (is_outage, late_since) = (state.takeover.is_outage(), state.takeover.raftd_late_since);
+        let is_outage = state.takeover.is_outage();
+        let late_since = state.takeover.raftd_late_since;
         ops.check_lock_lease(state);
         if !is_outage {
             continue;
@@ -104,7 +105,8 @@ pub(in crate::ops) fn start(ops: &Arc<Ops>) {
 impl Ops {
     pub(in crate::ops) fn begin_outage(&self) {
         self.control.ledger().is_resumed = false;
-        let (mut state, began) = (lock(&self.state), Instant::now());
+        let mut state = lock(&self.state);
+        let began = Instant::now();
         state
             .takeover
             .outage
@@ -152,7 +154,8 @@ impl Ops {
             let Some(request) = self.control.ledger().cancel(id) else {
                 continue;
             };
-            let (as_of, failed) = (AsOf::default(), Err(FsError::Io));
+            let as_of = AsOf::default();
+            let failed = Err(FsError::Io);
             self.on_response(id, as_of, failed, Vec::new(), (None, &[]));
             // The previous raftd may have granted it.
             if let (FsOp::Lock { ino, owner, .. }, Some(_)) = (request.op, request.sent) {

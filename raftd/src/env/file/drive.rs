@@ -65,7 +65,9 @@ impl Flusher {
         if let Some(mut socket) = state.as_ref().ok().filter(|_| self.begun() == begun) {
             self.begun.fetch_add(1, SeqCst);
             let mut errno = [0];
-            let asked = (socket.write_all(&[0])).and_then(|()| socket.read_exact(&mut errno));
+            let asked = socket
+                .write_all(&[0])
+                .and_then(|()| socket.read_exact(&mut errno));
             match (asked, errno) {
                 (Ok(()), [0]) => {}
                 (Ok(()), [errno]) => *state = Err(errno.into()),
@@ -75,7 +77,10 @@ impl Flusher {
                 common::log_warn!(io::Error::from_raw_os_error(errno), "drive flush");
             }
         }
-        (state.as_ref().map(drop)).map_err(|errno| io::Error::from_raw_os_error(*errno))
+        state
+            .as_ref()
+            .map(drop)
+            .map_err(|errno| io::Error::from_raw_os_error(*errno))
     }
 
     fn begun(&self) -> u64 {
@@ -104,9 +109,10 @@ fn fork(data: &Path) -> io::Result<Result<Flusher, String>> {
         return Ok(Ok(Flusher::new(socket)));
     }
     let exit = wait(Pid::from_raw(pid))?;
-    match line.is_empty() {
-        true => Err(io::Error::other(exit.to_string())),
-        false => Ok(Err(line)),
+    if line.is_empty() {
+        Err(io::Error::other(exit.to_string()))
+    } else {
+        Ok(Err(line))
     }
 }
 
@@ -119,9 +125,9 @@ fn child(data: &Path) -> io::Result<()> {
         Ok(drive)
     });
     match confined {
-        Ok(drive) => {
-            (raftd.write_all(READY.as_bytes())).and_then(|()| serve(raftd, || drive.flush()))
-        }
+        Ok(drive) => raftd
+            .write_all(READY.as_bytes())
+            .and_then(|()| serve(raftd, || drive.flush())),
         Err((what, e)) => write!(raftd, "{what}: {}", reason(&e)),
     }
 }

@@ -166,11 +166,13 @@ pub fn protect(dir: &Path, files: &[(&Path, &File)]) -> io::Result<()> {
     }
     register(dir)?;
     // See child.rs.
-    match child::is_running() {
-        true => {
-            (files.iter().try_for_each(|(_, file)| file.sync_all())).and_then(|()| drive::flush())
-        }
-        false => Ok(()),
+    if child::is_running() {
+        files
+            .iter()
+            .try_for_each(|(_, file)| file.sync_all())
+            .and_then(|()| drive::flush())
+    } else {
+        Ok(())
     }
 }
 

@@ -85,7 +85,8 @@ pub fn last_ino(meta: &Meta) -> MetaResult<InodeNo> {
 pub(super) fn rebuild_records(meta: &Meta) -> MetaResult<Vec<FileNo>> {
     let mut hidden = Vec::new();
     for_each(meta, &[FILE], |key, _| {
-        let (file, mut tx) = (InodeNo(number(key, 1)?), meta.write());
+        let file = InodeNo(number(key, 1)?);
+        let mut tx = meta.write();
         match file::owner(&tx, file)? {
             Some(ino) => file::put_record(&mut tx, file, &FileRecord::owned_by(ino)),
             None => {
@@ -115,16 +116,18 @@ fn claim(tx: &mut WriteView<'_>, ino: InodeNo) -> MetaResult<()> {
         None if file::record(tx, file)?.is_some() => return inode::delete(tx, ino),
         None => {}
     }
-    match file == ino {
-        true => tx.delete(&key(FILE, file.0)),
-        false => file::put_record(tx, file, &FileRecord::owned_by(ino)),
+    if file == ino {
+        tx.delete(&key(FILE, file.0))
+    } else {
+        file::put_record(tx, file, &FileRecord::owned_by(ino))
     }
 }
 
 /// Corrects the block counts in the records of files, and deletes those whose owner is gone.
 pub(super) fn check_records(meta: &Meta) -> MetaResult<()> {
     for_each(meta, &[FILE], |key, _| {
-        let (file, mut tx) = (InodeNo(number(key, 1)?), meta.write());
+        let file = InodeNo(number(key, 1)?);
+        let mut tx = meta.write();
         match (file::owner(&tx, file)?, file::get(&tx, file)?) {
             (Some(_), None) => tx.delete(key),
             (None, Some(old)) => {

@@ -76,7 +76,8 @@ pub fn remove_all(meta: &Meta) -> MetaResult<Vec<InodeNo>> {
 /// hidden.  Returns the inodes whose backing files are no longer needed.
 pub fn end_sessions(meta: &Meta) -> MetaResult<Vec<InodeNo>> {
     for_each(meta, &[SESSION], |key, _| meta.write().delete(key))?;
-    let (orphans, mut dead) = (orphan::list(&meta.read())?, Vec::new());
+    let orphans = orphan::list(&meta.read())?;
+    let mut dead = Vec::new();
     for (ino, sessions) in orphans {
         for session in sessions {
             let effects = execute(&mut meta.write(), |exec| exec.release(&[ino], session))?;

@@ -188,16 +188,18 @@ impl Execution<'_, '_> {
                 wanted.insert(ino);
             }
         }
-        match wanted.is_empty() {
-            true => Ok(()),
-            false => self.expire(session, wanted),
+        if wanted.is_empty() {
+            Ok(())
+        } else {
+            self.expire(session, wanted)
         }
     }
 
     pub(in crate::fs) fn end_lapse(&mut self, session: SessionId) -> MetaResult<()> {
-        match is_lapsed(self.tx, session)? {
-            true => self.tx.delete(&key(LAPSED, session.0)),
-            false => Ok(()),
+        if is_lapsed(self.tx, session)? {
+            self.tx.delete(&key(LAPSED, session.0))
+        } else {
+            Ok(())
         }
     }
 
@@ -227,9 +229,10 @@ impl Execution<'_, '_> {
     }
 
     pub(in crate::fs) fn expire_if_lapsed(&mut self, session: SessionId) -> MetaResult<()> {
-        match is_lapsed(self.tx, session)? {
-            true => self.expire_locks(session),
-            false => Ok(()),
+        if is_lapsed(self.tx, session)? {
+            self.expire_locks(session)
+        } else {
+            Ok(())
         }
     }
 

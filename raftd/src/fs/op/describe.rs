@@ -66,7 +66,8 @@ impl Op {
             Unlink { parent, name, .. } => Mutation(Edit::Unlink((*parent, name))),
             Rmdir { parent, name, .. } => Mutation(Edit::Rmdir((*parent, name))),
             Rename { parent, name, new_parent, new_name, how, .. } => {
-                let (from, to) = ((*parent, &name[..]), (*new_parent, &new_name[..]));
+                let from = (*parent, &name[..]);
+                let to = (*new_parent, &new_name[..]);
                 Mutation(Edit::Rename(from, to, *how == RenameHow::Exchange))
             }
             Write { ino, at: WriteAt::Offset(at), .. } => inode(ino, Part::Payload(Some(*at))),

@@ -110,7 +110,8 @@ impl Execution<'_, '_> {
         file::set_state(self.tx, old, State::Removed)?;
         self.disown(old, inode)?;
         file::put_record(self.tx, new, &FileRecord::owned_by(ino))?;
-        (inode.other_file, inode.contents) = (Some(new), Contents::Backing { size: 0, blocks: 0 });
+        inode.other_file = Some(new);
+        inode.contents = Contents::Backing { size: 0, blocks: 0 };
         let contents = Vec::new();
         self.effects.data.push(DataOp::Spill { ino: new, contents });
         self.notify(Change::BackingReplaced { ino, file: new });
@@ -137,7 +138,8 @@ impl Execution<'_, '_> {
         file::set_state(self.tx, file, State::Owned(ino))?;
         self.sup.used_blocks += now.contents_blocks();
         self.charge(inode.tree, now.contents_blocks() as i64, 0)?;
-        (inode.other_file, inode.contents) = (Some(file), now.contents);
+        inode.other_file = Some(file);
+        inode.contents = now.contents;
         if size < inode.size() {
             self.note_change(file, &Overwrite::Clear(size..inode.size()))?;
             self.set_backing_size(file, &mut inode, size)?;

@@ -80,19 +80,22 @@ pub fn next_to_copy(v: &View<'_>, ino: InodeNo, bytes: Range<u64>) -> MetaResult
 
 /// Fails with `NoSpace` unless all copies that clearing `bytes` needs have space now.
 pub fn fits_copies(meta: &Meta, ino: InodeNo, mut bytes: Range<u64>) -> OpResult<()> {
-    let (mut files, mut blocks) = (0, 0);
+    let mut files = 0;
+    let mut blocks = 0;
     loop {
         let v = &meta.read();
         let sup = superblock::load(v)?;
         let (Some(newest), Some(inode)) = (sup.snapshots.newest, inode::get(v, ino)?) else {
             return Ok(());
         };
-        let (newest, change) = (referenced(v, newest)?, Overwrite::Clear(bytes.clone()));
+        let newest = referenced(v, newest)?;
+        let change = Overwrite::Clear(bytes.clone());
         let copies = plan(v, &newest, (inode.file(ino), &inode), change, SLICE)?;
         let Some(last) = copies.extents.last() else {
             return Ok(());
         };
-        (files, blocks) = (files + copies.size().0, blocks + copies.size().1);
+        files = files + copies.size().0;
+        blocks = blocks + copies.size().1;
         check_space(&sup, files, blocks)?;
         bytes.start = (last.number + 1) * EXTENT_BYTES;
     }
@@ -155,7 +158,8 @@ pub(super) fn size_until(
     last: &Snapshot,
     hidden: Hidden,
 ) -> MetaResult<u64> {
-    let (mut size, owners) = (None, file::owners(v, file)?.into_iter());
+    let mut size = None;
+    let owners = file::owners(v, file)?.into_iter();
     'owners: for ino in owners.filter(|ino| !last.unborn.contains(*ino)) {
         for item in version::since(v, &inode_key(ino), first)? {
             let (id, old) = item?;

@@ -53,7 +53,8 @@ pub fn grace(v: &View<'_>, period: u64) -> MetaResult<Grace> {
 /// The snapshots that may be dropped early, by ID, with their grace times in seconds.  They exclude
 /// the newest of each schedule, also of an ended one.
 pub fn graces_of_droppable(v: &View<'_>) -> MetaResult<BTreeMap<u64, u64>> {
-    let (mut periods, mut droppable) = (BTreeSet::new(), BTreeMap::new());
+    let mut periods = BTreeSet::new();
+    let mut droppable = BTreeMap::new();
     for snapshot in list(v)?.iter().rev().filter(|s| !s.is_dropped) {
         if let SnapshotKind::Scheduled { period } = snapshot.kind {
             let is_newest = periods.insert(period);
@@ -69,7 +70,8 @@ pub fn graces_of_droppable(v: &View<'_>) -> MetaResult<BTreeMap<u64, u64>> {
 impl Execution<'_, '_> {
     /// Also forgets the grace times of periods that have neither a schedule nor a snapshot.
     pub(in crate::fs) fn set_grace(&mut self, period: u64, grace: Grace) -> MetaResult<()> {
-        let (schedules, snapshots) = (schedules(self.tx)?, list(self.tx)?);
+        let schedules = schedules(self.tx)?;
+        let snapshots = list(self.tx)?;
         let mut all = graces(self.tx)?;
         all.retain(|(own, _)| *own != period);
         all.push((period, grace));
@@ -78,9 +80,10 @@ impl Execution<'_, '_> {
             let is_scheduled = schedules.iter().any(|s| s.period == period);
             grace != Grace::DEFAULT && (is_scheduled || snapshots.iter().any(|s| s.kind == kind))
         });
-        match all.is_empty() {
-            true => self.tx.delete(GRACES),
-            false => self.tx.save(GRACES, &all, "grace times"),
+        if all.is_empty() {
+            self.tx.delete(GRACES)
+        } else {
+            self.tx.save(GRACES, &all, "grace times")
         }
     }
 
@@ -93,14 +96,19 @@ impl Execution<'_, '_> {
     }
 
     pub(in crate::fs) fn drop_early(&mut self, ids: &[u64]) -> OpResult<()> {
-        let (mut drops, droppable) = (early_drops(self.tx)?, graces_of_droppable(self.tx)?);
+        let mut drops = early_drops(self.tx)?;
+        let droppable = graces_of_droppable(self.tx)?;
         let is_announced = |id: &u64| drops.announced.iter().any(|(own, _)| own == id);
-        if !(ids.iter()).all(|id| is_announced(id) && droppable.contains_key(id)) {
+        if !ids
+            .iter()
+            .all(|id| is_announced(id) && droppable.contains_key(id))
+        {
             return Err(FsError::Busy.into());
         }
         for snapshot in list(self.tx)?.into_iter().filter(|s| ids.contains(&s.id)) {
             self.drop_snapshot(snapshot.id)?;
-            (drops.dropped, drops.last_dropped) = (drops.dropped + 1, snapshot.name);
+            drops.dropped = drops.dropped + 1;
+            drops.last_dropped = snapshot.name;
         }
         drops.announced.clear();
         Ok(self.put_early_drops(&drops)?)
@@ -115,9 +123,10 @@ impl Execution<'_, '_> {
     }
 
     fn put_early_drops(&mut self, drops: &EarlyDrops) -> MetaResult<()> {
-        match *drops == EarlyDrops::default() {
-            true => self.tx.delete(EARLY_DROPS),
-            false => self.tx.save(EARLY_DROPS, drops, "early drops"),
+        if *drops == EarlyDrops::default() {
+            self.tx.delete(EARLY_DROPS)
+        } else {
+            self.tx.save(EARLY_DROPS, drops, "early drops")
         }
     }
 }

@@ -38,7 +38,8 @@ pub fn kept_by(snapshots: &[Snapshot]) -> Kept {
 /// The space that is freed if the consecutive snapshots `dropped` go and `heir`, the one before
 /// them, stays.  It is an underestimate beyond `VERSIONS_MAX` versions.
 pub fn freed_by(meta: &Meta, heir: &Snapshot, dropped: &[Snapshot]) -> MetaResult<Kept> {
-    let (kept, inherited) = (kept_by(dropped), inherited(meta, heir, dropped)?);
+    let kept = kept_by(dropped);
+    let inherited = inherited(meta, heir, dropped)?;
     Ok(Kept {
         blocks: kept.blocks.saturating_sub(inherited.blocks),
         files: kept.files.saturating_sub(inherited.files),
@@ -51,13 +52,15 @@ fn inherited(meta: &Meta, heir: &Snapshot, dropped: &[Snapshot]) -> MetaResult<K
         return Ok(Kept::default());
     };
     let mut from = key(VERSIONS_OF, first.id).to_vec();
-    let (mut total, prefix_len) = (Kept::default(), from.len());
+    let mut total = Kept::default();
+    let prefix_len = from.len();
     for _ in 0..VERSIONS_MAX / SLICE {
         let v = meta.read();
         let mut next = None;
         for item in v.range(&from, &[VERSIONS_OF])?.take(SLICE) {
             let key = item?.0;
-            let (id, record) = (number(key, 1)?, key.get(prefix_len..).unwrap_or_default());
+            let id = number(key, 1)?;
+            let record = key.get(prefix_len..).unwrap_or_default();
             if id > last.id {
                 return Ok(total);
             }
@@ -79,9 +82,10 @@ fn inherited(meta: &Meta, heir: &Snapshot, dropped: &[Snapshot]) -> MetaResult<K
 /// The part of the charge for the version of `record` with this `id` that `heir` needs.
 fn needed_by(v: &View<'_>, heir: &Snapshot, record: &[u8], id: u64) -> MetaResult<Kept> {
     let old = version::find(v, record, id)?.value();
-    let mut needed = match is_read(v, heir, (record, id, old))? {
-        true => version_cost(v, record, old)?,
-        false => Kept::default(),
+    let mut needed = if is_read(v, heir, (record, id, old))? {
+        version_cost(v, record, old)?
+    } else {
+        Kept::default()
     };
     let Some(file) = file_of(record, old)?.filter(|file| !heir.unborn.contains(*file)) else {
         return Ok(needed);

@@ -95,9 +95,10 @@ impl Execution<'_, '_> {
     }
 
     fn put_holds(&mut self, id: u64, holds: &Holds) -> MetaResult<()> {
-        match *holds == Holds::default() {
-            true => self.tx.delete(&key(HOLDS, id)),
-            false => self.tx.save(&key(HOLDS, id), holds, "snapshot holds"),
+        if *holds == Holds::default() {
+            self.tx.delete(&key(HOLDS, id))
+        } else {
+            self.tx.save(&key(HOLDS, id), holds, "snapshot holds")
         }
     }
 }

@@ -132,9 +132,10 @@ impl Execution<'_, '_> {
             return Err(FsError::TooManyLinks.into());
         }
         all.sort_by_key(|s| s.period);
-        match all.is_empty() {
-            true => Ok(self.tx.delete(SCHEDULES)?),
-            false => Ok(self.tx.save(SCHEDULES, &all, "schedules")?),
+        if all.is_empty() {
+            Ok(self.tx.delete(SCHEDULES)?)
+        } else {
+            Ok(self.tx.save(SCHEDULES, &all, "schedules")?)
         }
     }
 

@@ -39,9 +39,10 @@ impl Execution<'_, '_> {
             }
             edit => matches!(edit, Edit::Rename(..)),
         };
-        match needs_version {
-            true => Err(full.into()),
-            false => Ok(()),
+        if needs_version {
+            Err(full.into())
+        } else {
+            Ok(())
         }
     }
 

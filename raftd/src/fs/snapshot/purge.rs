@@ -93,7 +93,8 @@ impl Execution<'_, '_> {
             Some((found, old)) if found == id => old.map(<[u8]>::to_vec),
             _ => return Err(MetaError::Corrupt("version")),
         };
-        let (old, tag) = (old.as_deref(), record.first().copied());
+        let old = old.as_deref();
+        let tag = record.first().copied();
         let heir = match previous {
             Some(it) if is_read(self.tx, it, (record, id, old))? => Some(it.id),
             _ => None,

@@ -135,10 +135,8 @@ impl<'v, 'm> Tree<'v, 'm> {
             return Err(FsError::NameTooLong.into());
         }
         // The byte 1 sorts after the versions of `after`, and not after any longer name.
-        let (from, prefix) = (
-            [&name_key(dir, after)[..], &[1]].concat(),
-            key(BY_NAME, dir.0),
-        );
+        let from = [&name_key(dir, after)[..], &[1]].concat();
+        let prefix = key(BY_NAME, dir.0);
         Ok(
             version::range(self.v, &from, &prefix, self.id())?.map(move |item| {
                 let (key, found) = item?;
@@ -169,7 +167,8 @@ impl<'v, 'm> Tree<'v, 'm> {
                 attr: None,
             });
         let mut entries: Vec<Dirent> = dots.collect();
-        let (mut bytes, mut done) = (entries.len() * entry_cost(b"..", plus), after.max(DOTDOT));
+        let mut bytes = entries.len() * entry_cost(b"..", plus);
+        let mut done = after.max(DOTDOT);
         let from = key2(BY_COOKIE, dir.0, done.0.saturating_add(1));
         let records = version::range(self.v, &from, &key(BY_COOKIE, dir.0), self.id())?;
         for (examined, item) in records.enumerate() {
@@ -209,7 +208,8 @@ impl<'v, 'm> Tree<'v, 'm> {
     /// The names and values of all extended attributes, in the order of the names.
     pub fn xattrs(&self, ino: InodeNo) -> OpResult<Vec<(&'v [u8], &'v [u8])>> {
         self.inode(ino)?;
-        let (prefix, mut all) = (key(XATTR, ino.0), Vec::new());
+        let prefix = key(XATTR, ino.0);
+        let mut all = Vec::new();
         for item in version::range(self.v, &prefix, &prefix, self.id())? {
             let (key, found) = item?;
             all.extend(key.get(prefix.len()..).zip(found.value()));
@@ -222,7 +222,8 @@ impl<'v, 'm> Tree<'v, 'm> {
     pub fn locate(&self, ino: InodeNo, extent: u64) -> OpResult<Option<Location>> {
         let base = extent.saturating_mul(EXTENT_BYTES);
         let inode = self.inode(ino)?;
-        let (ino, wanted) = (inode.file(ino), inode.size().saturating_sub(base));
+        let ino = inode.file(ino);
+        let wanted = inode.size().saturating_sub(base);
         let (ino, offset) = match version::find(self.v, &key2(EXTENT, ino.0, extent), self.id())? {
             Found::Live(Some(_)) => (ino, base),
             Found::Live(None) => return Ok(None),
@@ -241,7 +242,8 @@ impl<'v, 'm> Tree<'v, 'm> {
     /// file, in at most `max` extents.  The result may lie beyond the end of the file.
     pub fn seek(&self, ino: InodeNo, from: u64, max: usize, hole: bool) -> OpResult<SearchResult> {
         let ino = self.inode(ino)?.file(ino);
-        let (v, first) = (self.v, key2(EXTENT, ino.0, from / EXTENT_BLOCKS));
+        let v = self.v;
+        let first = key2(EXTENT, ino.0, from / EXTENT_BLOCKS);
         let bitmaps = version::range(v, &first, &key(EXTENT, ino.0), self.id())?.map(|item| {
             let (key, found) = item?;
             let bitmap = match found {

@@ -67,7 +67,8 @@ impl Pages {
     }
 
     fn check_structure(&self) -> Option<()> {
-        let (first, second) = (self.page(0)?, self.page(1)?);
+        let first = self.page(0)?;
+        let second = self.page(1)?;
         let is_second = int(&first, COMMIT, W)? < int(&second, COMMIT, W)?;
         let header = if is_second { second } else { first };
         let mut checker = Checker {
@@ -109,7 +110,8 @@ impl Checker<'_> {
 
     fn subtree(&mut self, tree: Tree, number: usize, depth: usize) -> Option<()> {
         let page = self.load(number, if depth == 1 { LEAF } else { BRANCH })?;
-        let (offsets_end, mut used) = (int(&page, W + 4, 2)?, int(&page, W + 6, 2)?);
+        let offsets_end = int(&page, W + 4, 2)?;
+        let mut used = int(&page, W + 6, 2)?;
         require(HEAD < offsets_end && offsets_end <= used && offsets_end % 2 == 0)?;
         for node in nodes(&page) {
             let node = node?;

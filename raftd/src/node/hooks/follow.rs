@@ -67,9 +67,12 @@ pub async fn vars(node: &Arc<Node>, event: HookEvent, state: u64) -> HookVars {
         HookEvent::Alarm => state != 0,
         _ => has_alarm(node).await,
     };
-    let is_set = |of| match of == event {
-        true => state != 0,
-        false => sample(node, of) != 0,
+    let is_set = |of| {
+        if of == event {
+            state != 0
+        } else {
+            sample(node, of) != 0
+        }
     };
     let index = *node.mounts.applied.borrow();
     HookVars {
@@ -105,9 +108,10 @@ fn sample(node: &Node, event: HookEvent) -> u64 {
             let down = members_down(node);
             let mut hasher = DefaultHasher::new();
             (&kinds, &down).hash(&mut hasher);
-            match !kinds.is_empty() || !down.is_empty() {
-                true => hasher.finish() | 1,
-                false => 0,
+            if !kinds.is_empty() || !down.is_empty() {
+                hasher.finish() | 1
+            } else {
+                0
             }
         }
     }
@@ -139,7 +143,8 @@ impl Observer<'_> {
     /// Waits until the state means something.  A change hook needs a current node and its mounts;
     /// on a witness it waits forever.  A peer that has not answered yet is no alarm.
     async fn wait_started(&self) {
-        let (node, event) = (self.node, self.hook.rule.event);
+        let node = self.node;
+        let event = self.hook.rule.event;
         if event == HookEvent::Change {
             let mut recovered = node.mounts.recovered.clone();
             if node.consensus.store.is_witness() || recovered.wait_for(|is| *is).await.is_err() {
@@ -184,7 +189,8 @@ impl Observer<'_> {
     /// returns it.  A wakeup without a change, as for an access time, does not prolong the wait.
     async fn settle(&mut self, mut state: u64) -> u64 {
         let delay = self.hook.rule.delay;
-        let (mut due, limit) = (Instant::now() + delay, Instant::now() + delay * DELAYS_MAX);
+        let mut due = Instant::now() + delay;
+        let limit = Instant::now() + delay * DELAYS_MAX;
         while Instant::now() < limit {
             let wakeup = timeout_at(due.min(limit), self.may_have_changed());
             if wakeup.await.is_err() {
@@ -193,7 +199,8 @@ impl Observer<'_> {
             let began = Instant::now();
             let seen = self.observe().await;
             if seen != state {
-                (state, due) = (seen, Instant::now() + delay);
+                state = seen;
+                due = Instant::now() + delay;
             } else if began >= due {
                 break;
             }

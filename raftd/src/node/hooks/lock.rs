@@ -59,7 +59,8 @@ impl<'a> HookLock<'a> {
                     return lock;
                 }
             } else if hook.set_state(HookState::NoLockFile) != HookState::NoLockFile {
-                let (name, path) = (&hook.rule.name, path.display());
+                let name = &hook.rule.name;
+                let path = path.display();
                 log_warnx!(
                     "hook {name}: lock {path}: no such file: create it as root, with mode 0600"
                 );
@@ -70,7 +71,8 @@ impl<'a> HookLock<'a> {
 
     /// Waits for the lock of `ino`.  Fails without a quorum, or if the path loses that inode.
     async fn request(node: &'a Arc<Node>, pid: u32, path: &'a Path, ino: InodeNo) -> Option<Self> {
-        let (locks, expired) = (&node.mounts.locks, Arc::new(Notify::new()));
+        let locks = &node.mounts.locks;
+        let expired = Arc::new(Notify::new());
         let notify = expired.clone();
         let locker = locks.register_command(None, Box::new(move |_, _| notify.notify_one()));
         let mut lock = HookLock {
@@ -144,7 +146,8 @@ impl<'a> HookLock<'a> {
 
 /// Resolves `path` on another thread, because that can block on the metadata.
 async fn resolve(node: &Arc<Node>, path: &Path) -> Option<InodeNo> {
-    let (node, path) = (node.clone(), path.to_owned());
+    let node = node.clone();
+    let path = path.to_owned();
     spawn_blocking(move || node.resolve(&path).ok())
         .await
         .ok()?

@@ -104,11 +104,12 @@ impl Hook {
     }
 
     fn show(&self) -> CtlHook {
-        let (state, history) = (*self.state.lock(), *self.history.lock());
+        let state = self.state.lock();
+        let history = self.history.lock();
         CtlHook {
             name: self.rule.name.clone(),
             event: self.rule.event,
-            state,
+            state: *state,
             runs: history.runs,
             failures: history.failures,
             result: history.last.map(|(result, _)| result),
@@ -179,7 +180,8 @@ impl Node {
         table.insert(hook.rule.name.clone(), hook.clone());
         let (steady, state) = tokio::sync::watch::channel(None);
         // This task can block on the metadata, so the runner has its own.
-        let (node, followed) = (self.clone(), hook.clone());
+        let node = self.clone();
+        let followed = hook.clone();
         let follower = spawn(async move { follow::follow(&node, &followed, steady).await });
         let node = self.clone();
         spawn(async move {

@@ -105,7 +105,8 @@ fn link_problem(hook: &str, link: &BadLink) -> CtlProblem {
         // A watched directory can have such links for good reasons, and the rest of it is watched.
         LinkFault::Leaves | LinkFault::Loops => (Notice, "below"),
     };
-    let (path, name) = (link.watched.display(), String::from_utf8_lossy(&link.name));
+    let path = link.watched.display();
+    let name = String::from_utf8_lossy(&link.name);
     let text = format!("hook {hook}: {scope} {path}: symbolic link {name} {cause}");
     CtlProblem::new(severity, KIND, text, remedy)
 }
@@ -130,7 +131,9 @@ fn lock_problem(node: &Node, hook: &Hook) -> Option<CtlProblem> {
         .into_iter()
         .find(is_foreign)?;
     let holder = session::session(&view, held.owner.session).ok()??.node;
-    let (name, path, pid) = (&hook.rule.name, path.display(), held.pid);
+    let name = &hook.rule.name;
+    let path = path.display();
+    let pid = held.pid;
     let text = format!(
         "hook {name}: its lock {path} is held by process {pid} on node {holder}, which is not a hook"
     );
@@ -148,7 +151,8 @@ mod tests {
 
     #[test]
     fn only_a_lock_that_no_hook_can_own_is_foreign() {
-        let (command, both) = (LOCAL_IDS | 5, LockRange::WHOLE_AND_FLOCK);
+        let command = LOCAL_IDS | 5;
+        let both = LockRange::WHOLE_AND_FLOCK;
         for (mount, id, range, expected) in [
             (command, HOOK_OWNER, both, false),
             (command, 77, both, true),

@@ -100,7 +100,9 @@ impl<'a> Resolver<'a> {
                 return self.relative(v, root, rest.as_os_str().as_bytes());
             }
         }
-        let (ino, root, point) = (InodeNo::ROOT, InodeNo::ROOT, None);
+        let ino = InodeNo::ROOT;
+        let root = InodeNo::ROOT;
+        let point = None;
         self.relative(v, Place { ino, root, point }, path.as_os_str().as_bytes())
     }
 
@@ -154,9 +156,10 @@ impl<'a> Resolver<'a> {
         }
         let target = inode::readlink(v, attr.ino)?;
         self.links.push((name.to_vec(), attr));
-        let from = match target.starts_with(b"/") {
-            true => Position::Outside(PathBuf::from("/")),
-            false => Position::Inside(dir),
+        let from = if target.starts_with(b"/") {
+            Position::Outside(PathBuf::from("/"))
+        } else {
+            Position::Inside(dir)
         };
         self.follow(v, from, &target)
     }
@@ -198,7 +201,8 @@ impl<'a> Resolver<'a> {
         });
         let root = subtree::shown(v, mount, last)?.ino;
         self.watch.add_root(root);
-        let (ino, point) = (root, Some(mount.point.as_path()));
+        let ino = root;
+        let point = Some(mount.point.as_path());
         Ok(Place { ino, root, point })
     }
 }

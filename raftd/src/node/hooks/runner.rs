@@ -65,9 +65,10 @@ impl Channel {
 
     /// Sends the deadline of `lock`, unless the process is stopped and has not read earlier ones.
     fn renew(&mut self, lock: &HookLock<'_>) -> Served<()> {
-        match self.imsgbuf.write()? {
-            true => self.send(&lock.deadline()),
-            false => Ok(()),
+        if self.imsgbuf.write()? {
+            self.send(&lock.deadline())
+        } else {
+            Ok(())
         }
     }
 
@@ -215,7 +216,8 @@ impl<'a> Runner<'a> {
     /// Runs the hook for the present state and for each later one.  Returns when `lock` is lost and
     /// the command has ended.
     async fn run_while_held(&mut self, lock: Option<&HookLock<'_>>) -> Served<()> {
-        let (node, hook) = (self.node, self.hook);
+        let node = self.node;
+        let hook = self.hook;
         let mut lost = std::pin::pin!(async {
             match lock {
                 Some(lock) => lock.lost().await,

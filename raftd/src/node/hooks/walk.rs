@@ -112,7 +112,8 @@ struct Walk<'w> {
 /// Returns a number that changes with every change at or below the paths, apart from access times,
 /// and for each path one link that cannot be followed.  Registers what it has read in `watch`.
 pub async fn sum(node: &Node, rule: &HookRule, watch: &Watch) -> (u64, Vec<BadLink>) {
-    let (budget, meta) = (&node.hooks.budget, node.consensus.store.meta());
+    let budget = &node.hooks.budget;
+    let meta = node.consensus.store.meta();
     let mut mounts = Vec::new();
     for mount in node.conf().mounts {
         let root = node.mounts.last_root(&mount);
@@ -127,7 +128,8 @@ pub async fn sum(node: &Node, rule: &HookRule, watch: &Watch) -> (u64, Vec<BadLi
         }
     };
     budget.spend(|| meta.read(), begin).await;
-    let (mut sum, mut bad_links) = (0u64, Vec::new());
+    let mut sum = 0u64;
+    let mut bad_links = Vec::new();
     for mut walk in walks {
         // The links on the path itself have been followed.
         walk.skips_linked_dirs = rule.skips_linked_dirs;
@@ -262,11 +264,13 @@ impl<'w> Walk<'w> {
 
     /// Adds the next entries of a directory, and returns their number.
     fn read_entries(&mut self, view: &View<'_>, mut rest: Remainder<'w>) -> OpResult<usize> {
-        let (dir, depth) = (rest.dir, rest.depth + 1);
+        let dir = rest.dir;
+        let depth = rest.depth + 1;
         let last = rest.last.map_or_else(|| dirent::last(view, dir.ino), Ok)?;
         let (entries, is_end) = dirent::readdir(view, dir.ino, rest.after, READDIR_BYTES, true)?;
         if let Some(entry) = entries.last().filter(|e| !is_end && e.next < last) {
-            (rest.after, rest.last) = (entry.next, Some(last));
+            rest.after = entry.next;
+            rest.last = Some(last);
             self.stack.push(rest);
         }
         for entry in &entries {

@@ -95,9 +95,10 @@ impl Watch {
 
     pub fn add_inode(&self, ino: InodeNo) {
         let mut filter = self.filter.lock();
-        match filter.inodes.len() < INODES_MAX {
-            true => drop(filter.inodes.insert(ino)),
-            false => filter.is_incomplete = true,
+        if filter.inodes.len() < INODES_MAX {
+            filter.inodes.insert(ino);
+        } else {
+            filter.is_incomplete = true;
         }
     }
 
@@ -151,12 +152,15 @@ mod tests {
     }
 
     fn write(ino: u64) -> Change {
-        let (ino, data) = (InodeNo(ino), Some(0));
+        let ino = InodeNo(ino);
+        let data = Some(0);
         Change::Inode { ino, data }
     }
 
     fn create(parent: u64, name: &str) -> Change {
-        let (parent, name, lost) = (InodeNo(parent), name.into(), None);
+        let parent = InodeNo(parent);
+        let name = name.into();
+        let lost = None;
         Change::Entry { parent, name, lost }
     }
 

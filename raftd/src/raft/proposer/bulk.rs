@@ -85,7 +85,8 @@ impl Meter {
 
     /// A write that was refused or has expired can only lower the limit.
     fn complete(&mut self, write: Write, latency: Duration, is_committed: bool) {
-        let (len, behind) = (write.len, write.behind);
+        let len = write.len;
+        let behind = write.behind;
         self.in_flight -= len;
         let was_alone = behind == 0 && self.foreign - write.foreign <= len as u64 / 2;
         if is_committed && (was_alone || latency < self.unloaded) {
@@ -95,11 +96,15 @@ impl Meter {
         let target = unloaded + QUEUE_TIME.max(unloaded / 2);
         let fits = (behind + len) as u128 * target.as_micros() / latency.as_micros().max(1);
         let fits = fits.min(LIMIT_MAX as u128) as usize;
-        self.limit = match latency <= target {
-            true if is_committed => self.limit.max(fits),
-            true => self.limit,
+        self.limit = if latency <= target {
+            if is_committed {
+                self.limit.max(fits)
+            } else {
+                self.limit
+            }
+        } else {
             // One slow flush should not close the window.
-            false => self.limit.min((3 * self.limit + fits) / 4),
+            self.limit.min((3 * self.limit + fits) / 4)
         };
     }
 }
@@ -124,7 +129,8 @@ impl BulkWindow {
     pub fn committed(&self, permit: Option<&mut BulkPermit>, route: u64, latency: Duration) {
         let mut meter = self.meter.lock();
         let old = meter.shortest.filter(|_| meter.route == route);
-        (meter.shortest, meter.route) = (Some(old.unwrap_or(latency).min(latency)), route);
+        meter.shortest = Some(old.unwrap_or(latency).min(latency));
+        meter.route = route;
         if let Some(permit) = permit {
             permit.is_committed = true;
         }
@@ -148,7 +154,8 @@ impl BulkWindow {
 
 impl Drop for BulkPermit {
     fn drop(&mut self) {
-        let (meter, latency) = (&self.window.meter, self.since.elapsed());
+        let meter = &self.window.meter;
+        let latency = self.since.elapsed();
         meter
             .lock()
             .complete(self.write, latency, self.is_committed);
@@ -179,13 +186,15 @@ mod tests {
             };
             now = done;
             for (node, meter) in meters.iter_mut().enumerate() {
-                match node == writer {
-                    true => meter.complete(write, done - since, true),
-                    false => meter.foreign += len as u64,
+                if node == writer {
+                    meter.complete(write, done - since, true);
+                } else {
+                    meter.foreign += len as u64;
                 }
             }
             if n == 500 {
-                (longest, warm_at) = (Duration::ZERO, now);
+                longest = Duration::ZERO;
+                warm_at = now;
             }
         }
         unreachable!()
@@ -193,7 +202,8 @@ mod tests {
 
     #[test]
     fn the_link_stays_busy_and_its_queue_short() {
-        let (mut meter, ms) = ([Meter::default()], Duration::from_millis);
+        let mut meter = [Meter::default()];
+        let ms = Duration::from_millis;
         for (each, delay) in [(1, 1), (10, 1), (100, 20), (5, 150), (2, 10)] {
             let (longest, busy) = run(&mut meter, 128 << 10, ms(each), ms(delay));
             let allowed = QUEUE_TIME.max(ms(each + delay) / 2) + ms(each);

@@ -200,7 +200,8 @@ impl Journal {
 
     /// The slots in use, newest first.
     fn slots(self) -> impl Iterator<Item = Slot> {
-        let (journal, used) = (self, self.get(Header::Used));
+        let journal = self;
+        let used = self.get(Header::Used);
         let numbers = (used.saturating_sub(SLOTS)..used).rev();
         numbers.map(move |number| Slot { journal, number })
     }
@@ -246,7 +247,8 @@ impl Journal {
 
     /// Records that `request` is proposed as `seq`.
     pub(super) fn add(self, (mount, request): RequestKey, seq: u64) -> Slot {
-        let (journal, number) = (self, self.get(Header::Used));
+        let journal = self;
+        let number = self.get(Header::Used);
         let slot = Slot { journal, number };
         if number >= SLOTS {
             self.set(Header::Overwritten, slot.get(Field::Time));
@@ -431,7 +433,8 @@ impl Slot {
     }
 
     fn receipt(self) -> Receipt {
-        let (ino, value) = (InodeNo(self.get(Field::Ino)), self.get(Field::Value));
+        let ino = InodeNo(self.get(Field::Ino));
+        let value = self.get(Field::Value);
         match self.kind() {
             Kind::Empty | Kind::Pending | Kind::Lost => Receipt::Failed(FsError::Io),
             Kind::NotExecuted => Receipt::NotExecuted,
@@ -476,9 +479,10 @@ impl Slot {
 
     /// Records that the operation has failed, although it may have been acknowledged.
     pub(super) fn abandon(self) {
-        match self.is_speculative() {
-            true => self.set(Field::Kind, Kind::Lost as u64),
-            false => self.record(Receipt::Failed(FsError::Io)),
+        if self.is_speculative() {
+            self.set(Field::Kind, Kind::Lost as u64);
+        } else {
+            self.record(Receipt::Failed(FsError::Io));
         }
     }
 
@@ -532,7 +536,8 @@ mod tests {
     #[test]
     fn results_survive_and_unsent_requests_are_not_executed() {
         let old = journal();
-        let (ino, offset) = (InodeNo(9), 100);
+        let ino = InodeNo(9);
+        let offset = 100;
         let results = [
             Receipt::Written { ino, offset },
             Receipt::Failed(FsError::Exists),
@@ -556,7 +561,8 @@ mod tests {
 
     #[test]
     fn an_overwritten_result_is_unknown() {
-        let (journal, sent) = (journal(), boottime().unwrap());
+        let journal = journal();
+        let sent = boottime().unwrap();
         for n in 1..=SLOTS + 1 {
             journal.add((MOUNT, ReqId(n)), n).record(Receipt::Done);
         }
@@ -570,7 +576,8 @@ mod tests {
 
     #[test]
     fn an_uncommitted_prediction_is_counted_once_and_kept() {
-        let (old, ino) = (journal(), InodeNo(9));
+        let old = journal();
+        let ino = InodeNo(9);
         old.add((MOUNT, ReqId(1)), 1)
             .predict(Receipt::Attr(ino), InodeNo(2));
         for count in [1, 0] {

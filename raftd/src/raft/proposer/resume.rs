@@ -42,7 +42,8 @@ impl Window {
         let Some(saved) = saved.filter(|s| s.sent.saturating_sub(s.first) < FILLERS_MAX) else {
             return self.journal.end_session();
         };
-        (self.first, self.sent) = (saved.first, saved.first - 1);
+        self.first = saved.first;
+        self.sent = saved.first - 1;
         let filler = |_| Pending {
             is_filler: true,
             ..Pending::internal(FILLER)
@@ -103,7 +104,8 @@ impl Proposer {
         }
         self.journal.end_session();
         window.pending.retain(|pending| !pending.is_filler);
-        (window.first, window.sent) = (1, 0);
+        window.first = 1;
+        window.sent = 0;
         self.resolved.send_replace((0, 0));
         false
     }

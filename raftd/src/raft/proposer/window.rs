@@ -163,7 +163,8 @@ impl Window {
             }
             Verdict::Blocked { .. } => {
                 // The operations sent after it will get a Gap, which needs no further resend.
-                (self.blocked, self.gap) = (true, Some(seq));
+                self.blocked = true;
+                self.gap = Some(seq);
                 self.probe = None;
                 self.sent = self.sent.min(seq.saturating_sub(1));
                 self.rewinds += 1;
@@ -238,11 +239,14 @@ impl Window {
             return (Vec::new(), None);
         };
         let skip = (self.sent + 1).saturating_sub(self.first) as usize;
-        let (mut bytes, mut last, mut group_bytes) = (0, None, 0);
+        let mut bytes = 0;
+        let mut last = None;
+        let mut group_bytes = 0;
         let mut groups: Vec<Vec<&Pending>> = Vec::new();
         for (i, p) in self.pending.iter().enumerate().skip(skip).take(BATCH_OPS) {
             let len = p.payload.len as usize + p.op.body_len();
-            (bytes, group_bytes) = (bytes + len, group_bytes + len);
+            bytes = bytes + len;
+            group_bytes = group_bytes + len;
             let is_blocked = self.blocked && p.op.is_mutation();
             if is_blocked || bytes > BATCH_BYTES && last.is_some() {
                 break;
@@ -307,7 +311,9 @@ impl Pending {
 
     /// Turns the operation into a Nop, which keeps its sequence number, and returns its callback.
     pub fn abandon(&mut self) -> Option<Done> {
-        (self.op, self.payload, self.permit) = (Op::Nop, Payload::none(), None);
+        self.op = Op::Nop;
+        self.payload = Payload::none();
+        self.permit = None;
         if let Some(slot) = self.slot.take() {
             slot.abandon();
         }
@@ -351,7 +357,8 @@ fn join_group(group: &[&Pending]) -> (Op, Payload) {
                 Op::Batch { items, .. } => items.as_slice(),
                 _ => &[],
             });
-            let (delegation, items) = (*delegation, items.copied().collect());
+            let delegation = *delegation;
+            let items = items.copied().collect();
             Op::Batch { delegation, items }
         }
         _ => batch::group(group.iter().map(|p| (&p.op, p.payload.len)))
@@ -392,7 +399,8 @@ impl Stall {
         let bytes: usize = window.pending.iter().map(|p| p.payload.len as usize).sum();
         if late.as_secs() >= (bytes.min(BATCH_BYTES) / SLOW_LINK) as u64 {
             window.queue_probe();
-            (self.since, self.limit) = (now, STALL_MAX.min(2 * self.limit));
+            self.since = now;
+            self.limit = STALL_MAX.min(2 * self.limit);
         }
     }
 }
@@ -404,13 +412,15 @@ mod tests {
     fn three_sent() -> Window {
         let mut window = Window::new(Journal::for_test());
         (0..3).for_each(|_| window.queue_probe());
-        (window.sent, window.probe) = (3, None);
+        window.sent = 3;
+        window.probe = None;
         window
     }
 
     #[test]
     fn a_stall_sends_probes_and_resends_nothing() {
-        let (mut window, start) = (three_sent(), Instant::now());
+        let mut window = three_sent();
+        let start = Instant::now();
         let mut stall = Stall::new(1, start);
         let mut probes = Vec::new();
         for second in 0..50 {

@@ -52,7 +52,8 @@ pub(super) struct Announcements {
 
 impl Default for Announcements {
     fn default() -> Self {
-        let (last, slots) = (Mutex::default(), Semaphore::new(IN_FLIGHT_MAX));
+        let last = Mutex::default();
+        let slots = Semaphore::new(IN_FLIGHT_MAX);
         Announcements { last, slots }
     }
 }
@@ -89,7 +90,8 @@ impl ReadIndex {
     /// Announces `op` at any distance, unless an earlier announcement covers it.
     pub async fn await_holders(self, op: Op) {
         let _slot = self.announced.slots.acquire().await;
-        let (began, scope) = (Instant::now(), CacheScope::changed_by(&op));
+        let began = Instant::now();
+        let scope = CacheScope::changed_by(&op);
         if let Some(leader) = self.leader().filter(|_| !self.is_announced(&op)) {
             let excluded = self.send_announcement(leader, op).await;
             *self.announced.last.lock() = Some((excluded.unwrap_or(scope), began));

@@ -29,7 +29,8 @@ const _: () = assert!(2 * HEARTBEAT.as_millis() <= read_lease::LENGTH.as_millis(
 impl ReadIndex {
     /// Task: asks for a lease whenever one is due.  At a distance several requests are in flight.
     pub async fn renew_lease(self) {
-        let (held, mut requests) = (self.held_lease(), FuturesUnordered::new());
+        let held = self.held_lease();
+        let mut requests = FuturesUnordered::new();
         let mut due = pin!(self.until_due());
         loop {
             tokio::select! {
@@ -50,14 +51,16 @@ impl ReadIndex {
 
     async fn until_due(&self) {
         sleep(RETRY).await;
-        match self.held_lease().wants_contents() {
-            true => tick(HEARTBEAT).await,
-            false => self.held_lease().wanted.notified().await,
+        if self.held_lease().wants_contents() {
+            tick(HEARTBEAT).await;
+        } else {
+            self.held_lease().wanted.notified().await;
         }
     }
 
     async fn request_lease(&self) -> Option<Lease> {
-        let (leader, peers) = (self.leader()?, self.peers());
+        let leader = self.leader()?;
+        let peers = self.peers();
         let contents = self.held_lease().wants_contents();
         // This node may have applied a delegation before the leader has.
         self.leases.exclude_delegated();

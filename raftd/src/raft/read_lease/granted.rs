@@ -93,8 +93,11 @@ impl GrantedLeases {
     /// The table without what has expired, and with the leases that an earlier leader, or this one
     /// before its restart, may have granted.
     fn table(&self, raft: &Raft) -> MutexGuard<'_, Table> {
-        let (mut guard, now, m) = (self.table.lock(), Instant::now(), raft.metrics());
-        let (table, m) = (&mut *guard, m.borrow_watched());
+        let mut guard = self.table.lock();
+        let now = Instant::now();
+        let m = raft.metrics();
+        let table = &mut *guard;
+        let m = m.borrow_watched();
         let term = m.current_term;
         if m.state.is_leader() && table.term.replace(term) != Some(term) {
             let elected = now.max(self.started + LEASE);
@@ -135,13 +138,15 @@ impl GrantedLeases {
         lengths: LeaseLengths,
     ) -> Option<LeaseScope> {
         let table = &mut *self.table(raft);
-        let (v, now) = (meta.read(), Instant::now());
+        let v = meta.read();
+        let now = Instant::now();
         let cache = table.periods.excluded_for(&v, node).ok()?;
         let mut contents = InodeSet::all();
         if !lengths.contents.is_zero() {
             let new = || (WriteSet::new(table.proposed_at), now);
             let (write_set, asked_at) = table.readers.entry(node).or_insert_with(new);
-            (contents, *asked_at) = (write_set.inodes(&v, table.log, now), now);
+            contents = write_set.inodes(&v, table.log, now);
+            *asked_at = now;
         }
         let except = LeaseScope { contents, cache };
         let ends = [lengths.contents, lengths.cache].map(|length| now + with_drift(length));
@@ -213,7 +218,9 @@ impl Table {
     /// Excludes what `ops` may change from future leases, and finds the present ones that cover it.
     /// A holder gives up all that is being changed, so that it is asked less often.
     fn note_proposed(&mut self, peers: &Peers, from: Option<NodeId>, ops: &[&Op]) -> Conflicts {
-        let (store, now, mut conflicts) = (&peers.me.store, Instant::now(), Conflicts::new());
+        let store = &peers.me.store;
+        let now = Instant::now();
+        let mut conflicts = Conflicts::new();
         // The periods lack the entries of earlier terms, and a resync applies nothing.
         let applied_term = self.known_leader.map(|(leader, _)| leader.term);
         let is_behind = applied_term != self.term || store.is_resyncing();
@@ -221,11 +228,14 @@ impl Table {
             cache,
             exempt,
             may_divert,
-        } = (self.periods).note_proposed(store.meta(), from, ops, is_behind);
+        } = self
+            .periods
+            .note_proposed(store.meta(), from, ops, is_behind);
         self.proposed_at = Some(now);
         let mut written = BTreeMap::new();
         for (node, (write_set, _)) in &mut self.readers {
-            let (mut ops, is_own) = (ops.to_vec(), from == Some(*node));
+            let mut ops = ops.to_vec();
+            let is_own = from == Some(*node);
             ops.retain(|op| !is_own || !op.is_self_contained());
             let inodes = if may_divert {
                 write_set.note_unpredictable(now)

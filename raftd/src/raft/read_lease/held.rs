@@ -103,7 +103,8 @@ impl HeldLease {
     /// The index that must be applied before the contents of `scope` are read; None if the leader
     /// must be asked.  Also counts the read.
     pub fn check(&self, scope: &InodeSet) -> Option<u64> {
-        let (mut state, now) = (self.state.lock(), now());
+        let mut state = self.state.lock();
+        let now = now();
         if std::mem::replace(&mut state.reads_until, now + RENEWED_FOR) <= now {
             self.wanted.notify_one();
         }
@@ -138,10 +139,13 @@ impl HeldLease {
 
     /// Begins a request for a lease, unless none is due, and returns its number.
     pub fn begin_request(&self) -> Option<u64> {
-        let (state, now) = (&mut *self.state.lock(), now());
+        let state = &mut *self.state.lock();
+        let now = now();
         (now < state.reads_until || state.cache_until < now + RENEW_AT).then(|| {
             state.last_request += 1;
-            (state.requests).insert(state.last_request, LeaseScope::default());
+            state
+                .requests
+                .insert(state.last_request, LeaseScope::default());
             state.last_request
         })
     }
@@ -167,7 +171,9 @@ impl HeldLease {
         let mut state = self.state.lock();
         if let Some(narrowed) = state.requests.get(&number) {
             add(&mut except, narrowed);
-            (state.number, state.index, state.except) = (number, index, except);
+            state.number = number;
+            state.index = index;
+            state.except = except;
             state.contents_until = asked + lengths.contents.min(LENGTH_MAX);
             state.cache_until = asked + lengths.cache.min(LENGTH_MAX);
         }
@@ -199,7 +205,8 @@ mod tests {
     async fn what_was_given_up_stays_excluded_from_an_earlier_request() {
         let held = HeldLease::default();
         let [read, busy, given] = [2, 3, 4].map(|ino| InodeSet::of([InodeNo(ino)]));
-        let (contents, cache) = (LENGTH_MAX, LENGTH_MAX);
+        let contents = LENGTH_MAX;
+        let cache = LENGTH_MAX;
         let accept = |number, index, asked| {
             let lengths = LeaseLengths { contents, cache };
             held.accept((number, asked), index, lengths, busy.clone().into())

@@ -68,7 +68,9 @@ impl Periods {
     pub fn excluded_for(&self, v: &View<'_>, node: NodeId) -> MetaResult<CacheScope> {
         let mut except = delegated_to_others(v, node)?;
         let changes = self.0.iter().flat_map(|period| &period.changes);
-        (changes.filter(|(from, _)| **from != Some(node))).for_each(|(_, it)| except.add(it));
+        changes
+            .filter(|(from, _)| **from != Some(node))
+            .for_each(|(_, it)| except.add(it));
         Ok(except)
     }
 
@@ -103,10 +105,13 @@ impl Periods {
         // A move can overtake a transaction between this function and the log.  It therefore
         // excludes all names on behalf of that, also from the lease of its own node.
         if recent().any(|c| !c.followed.is_disjoint(&proposed.components.moved)) {
-            (from, proposed.scope.names) = (None, InodeSet::all());
+            from = None;
+            proposed.scope.names = InodeSet::all();
             proposed.may_divert = true;
         }
-        let (now, scope, new) = (Instant::now(), proposed.scope, proposed.components);
+        let now = Instant::now();
+        let scope = proposed.scope;
+        let new = proposed.components;
         let is_open = self.0.back().is_some_and(|period| now < period.end);
         let open = is_open.then(|| self.0.pop_back()).flatten();
         let mut period = open.unwrap_or(Period {

@@ -138,7 +138,8 @@ impl WriteSet {
             return InodeSet::all();
         }
         let v = meta.read();
-        let (mut changed, mut renamed) = (InodeSet::default(), InodeSet::default());
+        let mut changed = InodeSet::default();
+        let mut renamed = InodeSet::default();
         let mut uses_names = false;
         let mut note = |op: &Op| {
             let Some(mut scope) = may_change(&v, op) else {
@@ -169,7 +170,9 @@ impl WriteSet {
         self.renamed.add(&renamed);
         if uses_names {
             changed.add(&self.renamed);
-            (self.closed.iter()).for_each(|closed| changed.add(&closed.renamed));
+            self.closed
+                .iter()
+                .for_each(|closed| changed.add(&closed.renamed));
         }
         changed
     }

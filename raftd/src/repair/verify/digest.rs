@@ -266,7 +266,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn every_replicated_tag_is_compared() {
-        let (dir, node) = (crate::store::test_dir("verify-tags"), NodeId(1));
+        let dir = crate::store::test_dir("verify-tags");
+        let node = NodeId(1);
         let mut opts = StoreOptions {
             map_size: 1 << 20,
             open_files: 64,

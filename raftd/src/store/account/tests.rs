@@ -106,7 +106,9 @@ impl Node {
     }
 
     fn create(&mut self, bytes: u64, omitted: Omitted) -> Option<()> {
-        let urgency = (self.account).urgency(Need { bytes, files: 1 }, || Ok(self.disk));
+        let urgency = self
+            .account
+            .urgency(Need { bytes, files: 1 }, || Ok(self.disk));
         if urgency.is_some_and(|it| it != Urgency::Early && omitted != Omitted::Wait(it)) {
             self.checkpoint()?;
         }
@@ -136,8 +138,8 @@ impl Node {
         if available >= SEGMENT && self.disk.inodes_free > 0 {
             // The reserve covers one segment between two reports.
             self.report();
-            (self.disk.free, self.disk.inodes_free) =
-                (self.disk.free - SEGMENT, self.disk.inodes_free - 1);
+            self.disk.free = self.disk.free - SEGMENT;
+            self.disk.inodes_free = self.disk.inodes_free - 1;
             self.segments += 1;
         }
     }
@@ -145,7 +147,8 @@ impl Node {
 
 fn run(seed: u64, omitted: Omitted) -> Option<()> {
     let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    let (all, inodes) = ((300 + random.bits(10)) * MIB, 100 + random.bits(9));
+    let all = (300 + random.bits(10)) * MIB;
+    let inodes = 100 + random.bits(9);
     let empty = Disk {
         free: all,
         all,
@@ -156,11 +159,9 @@ fn run(seed: u64, omitted: Omitted) -> Option<()> {
         disk: empty,
         ..Node::default()
     };
-    let (size, log_rarity, job_rarity) = (
-        1 + random.bits(3) * 400,
-        1 + random.bits(12),
-        1 + random.bits(4),
-    );
+    let size = 1 + random.bits(3) * 400;
+    let log_rarity = 1 + random.bits(12);
+    let job_rarity = 1 + random.bits(4);
     let removal = Backlog {
         removals: 1,
         ..Backlog::default()
@@ -225,16 +226,20 @@ impl Follower {
 
     fn log_segment(&mut self, bytes: u64, obeys_allowance: bool) -> bool {
         let needed = self.segments.len() as u64 + Self::FILES_MIN;
-        let allowed = (self.account).log_allowance(self.files * SEGMENT, SEGMENT, || Ok(self.disk));
+        let allowed = self
+            .account
+            .log_allowance(self.files * SEGMENT, SEGMENT, || Ok(self.disk));
         if obeys_allowance && needed > Self::FILES_MIN.max(allowed.unwrap_or(u64::MAX) / SEGMENT) {
             return false;
         }
         if needed > self.files {
-            let (size, is_cow) = (SEGMENT, false);
+            let size = SEGMENT;
+            let is_cow = false;
             if (Use::Segment { size, is_cow }).available(self.disk) < SEGMENT {
                 return false;
             }
-            (self.files, self.disk.free) = (self.files + 1, self.disk.free - SEGMENT);
+            self.files = self.files + 1;
+            self.disk.free = self.disk.free - SEGMENT;
         }
         self.segments.push_back(bytes);
         true
@@ -252,7 +257,8 @@ impl Follower {
             self.files = kept;
         }
         Use::Apply.available(self.disk).checked_sub(bytes)?;
-        (self.disk.free, self.used) = (self.disk.free - bytes, self.used + bytes);
+        self.disk.free = self.disk.free - bytes;
+        self.used = self.used + bytes;
         self.account.set_usage(self.used, capacity);
         self.applied += 1;
         Some(())

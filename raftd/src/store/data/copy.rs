@@ -58,7 +58,8 @@ impl Data {
             file.persist_data()?;
             let checksums = self.writable(checksum_file(ino))?;
             checksums.persist_data()?;
-            let (path, checksums_path) = (self.path(ino), self.path(checksum_file(ino)));
+            let path = self.path(ino);
+            let checksums_path = self.path(checksum_file(ino));
             inodes::protect(&self.dir, &[(&checksums_path, &checksums), (&path, &file)])?;
             fs::rename(&new, path)
         };

@@ -50,7 +50,8 @@ pub fn guard<T>(
     change: impl FnOnce() -> io::Result<T>,
 ) -> io::Result<(T, bool)> {
     let before = file.metadata()?;
-    let (len, block) = (before.len(), before.blksize().max(1));
+    let len = before.len();
+    let block = before.blksize().max(1);
     if bytes.start > len {
         let tail = bytes.start.min(len.next_multiple_of(block)) - len;
         file.write_all_at(&vec![0; tail as usize], len)?;

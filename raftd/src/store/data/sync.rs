@@ -84,7 +84,8 @@ impl Data {
             return Ok(());
         }
         let batches = synced.0.iter().filter(|(ticket, _)| !ticket.is_complete());
-        let (mut paths, mut bytes) = (Vec::new(), 0u64);
+        let mut paths = Vec::new();
+        let mut bytes = 0u64;
         for ino in BTreeSet::from_iter(batches.flat_map(|(_, files)| files)) {
             if let Some(size) = self.file_size(*ino)? {
                 paths.push(self.path(*ino));
@@ -120,9 +121,10 @@ impl Data {
     /// Starts the registration of the files that may be new; see env/file/inodes.rs.  That also
     /// removes the journals, whose contents a checkpoint would outdate.
     pub(in crate::store) fn register(&self, dirty: &DirtyFiles) -> io::Result<Ticket> {
-        match dirty.dirs.is_empty() && !inodes::has_journal(&self.dir) {
-            true => Ok(Ticket::default()),
-            false => inodes::request(&self.dir),
+        if dirty.dirs.is_empty() && !inodes::has_journal(&self.dir) {
+            Ok(Ticket::default())
+        } else {
+            inodes::request(&self.dir)
         }
     }
 
@@ -169,7 +171,8 @@ impl Data {
             dirs: [dir_of(checksums)].into(),
             ..DirtyFiles::default()
         })?;
-        let (path, file) = (self.path(checksums), self.open_write(checksums, false));
+        let path = self.path(checksums);
+        let file = self.open_write(checksums, false);
         ignore_missing(file.and_then(|file| inodes::protect(&self.dir, &[(&path, &file)])))
     }
 }

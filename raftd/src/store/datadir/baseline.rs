@@ -60,7 +60,9 @@ impl Baseline {
     pub fn save(self, dir: &Path) -> io::Result<()> {
         // A replacement would take a spare inode from the log each time, or wait for one.
         match OpenOptions::new().write(true).open(dir.join(FILE)) {
-            Ok(file) => (file.write_all_at(&self.encode(), 0)).and_then(|()| file.persist_data()),
+            Ok(file) => file
+                .write_all_at(&self.encode(), 0)
+                .and_then(|()| file.persist_data()),
             Err(e) if inodes::lacks_spare(dir) => Err(e),
             Err(_) => replace(dir, FILE, 0o644, &self.encode()),
         }

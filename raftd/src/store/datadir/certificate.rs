@@ -68,7 +68,8 @@ impl Certificate {
     }
 
     fn signed_bytes(&self) -> Vec<u8> {
-        let (node, store) = (self.node.0.to_le_bytes(), self.store.to_le_bytes());
+        let node = self.node.0.to_le_bytes();
+        let store = self.store.to_le_bytes();
         [CONTEXT, &node, &store, &self.key].concat()
     }
 }
@@ -125,7 +126,8 @@ mod tests {
     /// A chain in which each of `nodes` certifies the next.
     fn chain(nodes: &[u64]) -> Vec<Certificate> {
         let certify = |pair: &[u64]| {
-            let (signer, node) = (pair[0], pair[1]);
+            let signer = pair[0];
+            let node = pair[1];
             Certificate::new(
                 NodeId(signer),
                 &pkcs8(signer),

@@ -97,9 +97,10 @@ impl fmt::Display for StoreIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{TITLE}\nformat {}\nnode {}", self.format, self.node)?;
         writeln!(f, "store {}\ncluster {}", self.store, self.cluster)?;
-        match self.is_witness {
-            true => writeln!(f, "witness"),
-            false => Ok(()),
+        if self.is_witness {
+            writeln!(f, "witness")
+        } else {
+            Ok(())
         }
     }
 }
@@ -157,9 +158,10 @@ fn names(dir: &Path) -> Result<Vec<String>, StoreError> {
     let ours = names.iter().any(|n| n == IDENTITY || n == IDENTITY_NEW);
     // Some file systems create lost+found in their root.
     let empty = names.iter().all(|n| n == LOCK || n == "lost+found");
-    match ours || empty {
-        true => Ok(names),
-        false => Err(StoreError::Foreign(dir.to_owned())),
+    if ours || empty {
+        Ok(names)
+    } else {
+        Err(StoreError::Foreign(dir.to_owned()))
     }
 }
 
@@ -264,7 +266,8 @@ fn configured(
     identity.format = found.format.max(LAST_FORMAT);
     if found.node == NodeId(0) {
         // The directory is unused, so it takes the configured identity.
-        (identity.cluster, identity.node) = (cluster.to_owned(), node);
+        identity.cluster = cluster.to_owned();
+        identity.node = node;
     }
     if !cluster.is_empty() && identity.cluster != cluster {
         return Err(StoreError::Cluster(dir.to_owned(), identity.cluster));
@@ -315,7 +318,8 @@ mod tests {
         assert_eq!(text, want);
         assert_eq!(StoreIdentity::parse(&text), Some(identity.clone()));
         let mut unused = identity.clone();
-        (unused.node, unused.cluster) = (NodeId(0), String::new());
+        unused.node = NodeId(0);
+        unused.cluster = String::new();
         assert_eq!(StoreIdentity::parse(&unused.to_string()), Some(unused));
         let mut witness = identity;
         witness.is_witness = true;

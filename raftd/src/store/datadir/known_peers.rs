@@ -358,8 +358,10 @@ mod tests {
     fn a_peer_is_pinned_once() {
         let dir = test_dir("pinned");
         let pins = KnownPeers::open(&dir).unwrap();
-        let (a, b) = (StoreId(0xab), StoreId(0xcd));
-        let (k, l) = (PublicKey([1; 32]), PublicKey([0xfe; 32]));
+        let a = StoreId(0xab);
+        let b = StoreId(0xcd);
+        let k = PublicKey([1; 32]);
+        let l = PublicKey([0xfe; 32]);
         assert_eq!(pins.store_of(NodeId(2)), None);
         assert_eq!(verify(&pins, 2, a, k), PinResult::Pinned);
         assert_eq!(verify(&pins, 3, b, l), PinResult::Pinned);
@@ -418,9 +420,11 @@ mod tests {
     #[test]
     fn a_connection_lasts_only_while_its_key_is_pinned() {
         let dir = test_dir("revoked");
-        let (pins, node) = (KnownPeers::open(&dir).unwrap(), NodeId(2));
+        let pins = KnownPeers::open(&dir).unwrap();
+        let node = NodeId(2);
         let pin = |key| {
-            let (store, addr) = (7, "192.0.2.2:7400".parse().unwrap());
+            let store = 7;
+            let addr = "192.0.2.2:7400".parse().unwrap();
             let key = [key; 32];
             pins.pin_member(node, &Identity { store, key, addr })
         };
@@ -446,7 +450,8 @@ mod tests {
         let dir = test_dir("keys");
         fs::write(dir.join("peers"), "2 00000000000000ab\n").unwrap();
         let pins = KnownPeers::open(&dir).unwrap();
-        let (k, l) = (PublicKey([1; 32]), PublicKey([2; 32]));
+        let k = PublicKey([1; 32]);
+        let l = PublicKey([2; 32]);
         assert_eq!(pins.key_of(NodeId(2)), None);
         let other = verify(&pins, 2, StoreId(0xcd), k);
         assert_eq!(other, PinResult::StoreMismatch);

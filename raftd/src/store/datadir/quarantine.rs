@@ -54,17 +54,18 @@ pub fn begin(dir: &Path) -> io::Result<StoreId> {
 
 /// Replaces the subdirectory `part` by an empty one.  Keeps it as `part.bad`, unless that exists.
 pub fn set_aside(dir: &Path, part: &str) -> io::Result<()> {
-    let (is, bad) = (dir.join(part), dir.join(format!("{part}.bad")));
+    let is = dir.join(part);
+    let bad = dir.join(format!("{part}.bad"));
     if part == "wal" {
         // On a full disk the new log needs the space of the spares.
         if let Err(e) = remove_spares(&is) {
             log_warn!(e, "wal: cannot remove spare segments");
         }
     }
-    match bad.exists() {
-        true => ignore_missing(remove_dir_all(&is))?,
-        false if is.exists() => rename(&is, &bad)?,
-        false => {}
+    if bad.exists() {
+        ignore_missing(remove_dir_all(&is))?;
+    } else if is.exists() {
+        rename(&is, &bad)?;
     }
     make(dir)
 }

@@ -102,9 +102,10 @@ impl ReplacedKeys {
     /// `overrides`, a key that conflicts with an existing claim is ignored.
     pub fn learn(&self, pinned: PublicKey, key: PublicKey, lineage: &Lineage, overrides: bool) {
         let first = self.0.lock().last_certain(pinned);
-        let earlier = match key == first {
-            true => Some(Vec::new()),
-            false => lineage.verify(first, key),
+        let earlier = if key == first {
+            Some(Vec::new())
+        } else {
+            lineage.verify(first, key)
         };
         let Some(earlier) = earlier else {
             return;

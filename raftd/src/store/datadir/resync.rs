@@ -110,9 +110,10 @@ pub(crate) fn new_meta(dir: &Path) -> io::Result<PathBuf> {
     // Reuse the directory of an earlier attempt: there are only a few spare ones.
     for entry in fs::read_dir(&new)? {
         let entry = entry?;
-        match entry.file_type()?.is_dir() {
-            true => remove_dir_all(entry.path())?,
-            false => remove_file(entry.path())?,
+        if entry.file_type()?.is_dir() {
+            remove_dir_all(entry.path())?;
+        } else {
+            remove_file(entry.path())?;
         }
     }
     Ok(new)

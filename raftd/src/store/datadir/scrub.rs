@@ -63,7 +63,8 @@ impl Progress {
         let Ok(file) = File::open(dir.join(FILE)) else {
             return Progress::default();
         };
-        let (mut bytes, mut end) = ([0; LEN], [0; END_LEN]);
+        let mut bytes = [0; LEN];
+        let mut end = [0; END_LEN];
         let read = file.read_exact_at(&mut bytes, 0).ok();
         let position = read.and_then(|()| Progress::decode(&bytes));
         let read = file.read_exact_at(&mut end, LEN as u64).ok();
@@ -151,7 +152,9 @@ mod tests {
     #[test]
     fn the_end_of_a_pass_outlasts_the_last_release() {
         let dir = crate::store::test_dir("scrub-end");
-        let (began, stage, completed) = (7, Stage::Finished, Some(9));
+        let began = 7;
+        let stage = Stage::Finished;
+        let completed = Some(9);
         let progress = Progress {
             began,
             stage,

@@ -123,12 +123,14 @@ impl FileGuard<'_> {
             let at = (at.start - offset) as usize..(at.end - offset) as usize;
             bytes.get(at).unwrap_or_default()
         };
-        let (mut there, mut other) = (Vec::new(), Vec::new());
+        let mut there = Vec::new();
+        let mut other = Vec::new();
         for range in self.ranges(offset..end) {
             let both = range.at.start.max(offset)..range.at.end.min(end);
-            match file_contains(file, both.start, part(both.clone())) {
-                true => there.push(both),
-                false => other.push(range),
+            if file_contains(file, both.start, part(both.clone())) {
+                there.push(both);
+            } else {
+                other.push(range);
             }
         }
         if !other.is_empty() {
@@ -136,10 +138,12 @@ impl FileGuard<'_> {
             other.extend(next.filter(|range| range.at.start >= end && !self.is_unapplied(range)));
             self.copy(file, &other)?;
         }
-        let (mut at, mut found) = (offset, 0);
+        let mut at = offset;
+        let mut found = 0;
         for there in there {
             file.write_all_at(part(at..there.start), at)?;
-            (at, found) = (there.end, found + there.end - there.start);
+            at = there.end;
+            found = found + there.end - there.start;
         }
         file.write_all_at(part(at..end), at)?;
         Ok(found)
@@ -213,7 +217,8 @@ impl FileGuard<'_> {
             self.cut(&File::options().read(true).write(true).open(&path)?, 0)?;
         }
         if let Some(marked) = self.indirect.state.lock().marked.get_mut(&self.ino) {
-            (marked.is_durable, marked.ticket) = (false, None);
+            marked.is_durable = false;
+            marked.ticket = None;
         }
         fs::remove_file(path)
     }
@@ -229,7 +234,11 @@ impl FileGuard<'_> {
     /// must have been durably truncated.
     pub fn end_sweep(&self) -> io::Result<()> {
         let mut state = self.indirect.state.lock();
-        if (state.marked.get(&self.ino)).is_some_and(|marked| !marked.ranges.is_empty()) {
+        if state
+            .marked
+            .get(&self.ino)
+            .is_some_and(|marked| !marked.ranges.is_empty())
+        {
             return Ok(());
         }
         state.marked.remove(&self.ino);

@@ -176,10 +176,11 @@ impl IndirectWrites {
         for ino in marks {
             state.marked.entry(ino).or_default();
         }
-        match state.copies.is_empty() {
-            true => Ok(()),
+        if state.copies.is_empty() {
+            Ok(())
+        } else {
             // The last run may have been killed before it synced the copies' names.
-            false => sync_dir(&self.wal),
+            sync_dir(&self.wal)
         }
     }
 
@@ -273,7 +274,8 @@ impl IndirectWrites {
             Err(e) if e.kind() == io::ErrorKind::NotFound => 0,
             Err(_) => return Vec::new(),
         };
-        let (mut eligible_appends, mut bytes) = (Vec::new(), 0);
+        let mut eligible_appends = Vec::new();
+        let mut bytes = 0;
         for append in appends {
             let blocks = append.blocks();
             let fits = (end..=end + GAP_MAX).contains(&blocks.start);
@@ -292,7 +294,8 @@ impl IndirectWrites {
     /// Opens the backing file for an indirect write.  The first time, creates it and the marker
     /// which says that it may be longer than its inode, and returns their directories to be synced.
     fn mark(&self, ino: InodeNo) -> io::Result<(File, Vec<File>)> {
-        let (path, mut dirs) = (self.path(ino), Vec::new());
+        let path = self.path(ino);
+        let mut dirs = Vec::new();
         let is_durable = self.state.lock().marked.entry(ino).or_default().is_durable;
         if !is_durable {
             File::create(self.mark_path(ino))?;
@@ -339,7 +342,8 @@ impl IndirectWrites {
     /// Tracks a new range.  Until it is dropped, any change of its bytes copies them out first.
     fn register(&self, range: IndirectRange) -> Arc<IndirectRange> {
         self.bytes.fetch_add(range.size() as u64, Ordering::Relaxed);
-        let (range, mut state) = (Arc::new(range), self.state.lock());
+        let range = Arc::new(range);
+        let mut state = self.state.lock();
         let ranges = &mut state.marked.entry(range.ino).or_default().ranges;
         if ranges.len() == ranges.capacity() {
             ranges.retain(|(_, range)| range.strong_count() > 0);

@@ -99,8 +99,11 @@ impl IndirectRange {
         body: &[u8],
     ) -> Option<(Arc<IndirectRange>, u32)> {
         let mut take = ByteReader(body);
-        let (id, ino, start) = (take.u64()?, InodeNo(take.u64()?), take.u64()?);
-        let (len, head) = (take.u32()?, take.u32()? as usize);
+        let id = take.u64()?;
+        let ino = InodeNo(take.u64()?);
+        let start = take.u64()?;
+        let len = take.u32()?;
+        let head = take.u32()? as usize;
         let at = start..start.checked_add(u64::from(len))?;
         let all = len.checked_add(take.0.len() as u32)?;
         if all as usize > ENTRY_MAX {
@@ -144,9 +147,10 @@ impl IndirectRange {
         payload.extend_from_slice(head);
         payload.resize(head.len() + self.size(), 0);
         let own = payload.get_mut(head.len()..).unwrap_or_default();
-        let in_place = match self.is_copied() {
-            true => Ok(()),
-            false => read(&self.indirect.path(self.ino), own, self.at.start),
+        let in_place = if self.is_copied() {
+            Ok(())
+        } else {
+            read(&self.indirect.path(self.ino), own, self.at.start)
         };
         // The range may have been saved and overwritten during the read.
         match self.copy.get() {
@@ -221,7 +225,8 @@ fn read(path: &Path, buf: &mut [u8], offset: u64) -> io::Result<()> {
 /// Reads a range for saving, with zeros where the disk cannot read it.  Most copies are never used,
 /// and a reader would detect the loss by the checksum.
 fn read_or_zeros(file: &File, range: &IndirectRange) -> io::Result<Vec<u8>> {
-    let (mut bytes, what) = (vec![0; range.size()], format!("inode {}", range.ino));
+    let mut bytes = vec![0; range.size()];
+    let what = format!("inode {}", range.ino);
     match read_retrying(what, || read_full(file, &mut bytes, range.at.start, 1)) {
         Err(e) if e.kind() != io::ErrorKind::InvalidData => Err(e),
         _ => Ok(bytes),
@@ -246,7 +251,8 @@ impl SavedCopy {
         let new = indirect.wal.join(format!("{name}.{NEW}"));
         let path = indirect.wal.join(name);
         let mut table = (ranges.len() as u64).to_le_bytes().to_vec();
-        let (mut at, mut offsets) = (8 + 16 * ranges.len() as u64, Vec::new());
+        let mut at = 8 + 16 * ranges.len() as u64;
+        let mut offsets = Vec::new();
         for range in ranges {
             table.extend([range.id, at].map(u64::to_le_bytes).concat());
             offsets.push(at);
@@ -286,9 +292,11 @@ impl SavedCopy {
         if path.extension().is_some_and(|last| last == NEW) {
             return Ok(Weak::new());
         }
-        let (file, mut table) = (File::open(path)?, [0; 8 + 16 * COPY_MAX]);
+        let file = File::open(path)?;
+        let mut table = [0; 8 + 16 * COPY_MAX];
         read_retrying(outer_path(path), || read_full(&file, &mut table, 0, 1))?;
-        let (mut take, path) = (ByteReader(&table), path.to_owned());
+        let mut take = ByteReader(&table);
+        let path = path.to_owned();
         let copy = Arc::new(SavedCopy { path, of: None });
         let count = take.u64().unwrap_or(0);
         for (id, at) in (0..count).map_while(|_| take.u64().zip(take.u64())) {

@@ -209,9 +209,10 @@ impl LogIndex {
         let at = written.index.checked_sub(self.recent_first());
         let recent = at.and_then(|at| self.recent.get(at as usize));
         let range = written.indirect_range.as_ref();
-        match recent.is_some_and(|recent| recent.tag == written.tag) {
-            true => self.record_position(written.index, &written.segment, written.offset, range),
-            false => self.starts_range = true,
+        if recent.is_some_and(|recent| recent.tag == written.tag) {
+            self.record_position(written.index, &written.segment, written.offset, range);
+        } else {
+            self.starts_range = true;
         }
     }
 
@@ -311,7 +312,8 @@ impl LogIndex {
             .take_while(|span| span.first < on_disk.end)
             .filter_map(|span| span.disk_read(&on_disk, &self.indirect_ranges))
             .collect();
-        let (mut entries, mut cost) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut cost = 0;
         for index in range.start.max(recent)..range.end {
             let Some(recent) = self.recent.get((index - recent) as usize) else {
                 break;

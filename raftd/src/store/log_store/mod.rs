@@ -131,7 +131,8 @@ impl LogStore {
     /// whole log as committed.  The caller must reopen the log.
     pub fn force_single_node(&self, node: NodeId) -> io::Result<()> {
         let log_index = self.shared.lock();
-        let (last, vote) = (log_index.last(), log_index.vote);
+        let last = log_index.last();
+        let vote = log_index.vote;
         drop(log_index);
         let last_term = last.map_or(0, |id| id.leader_id.term);
         let vote_term = vote.map_or(0, |vote| vote.leader_id.term);
@@ -488,7 +489,8 @@ mod tests {
     async fn a_long_log_is_small_in_memory() {
         let dir = crate::store::test_dir("sparse");
         let mut opts = LogOptions::default();
-        (opts.wal.segment_size, opts.cache_bytes) = (1 << 20, 0);
+        opts.wal.segment_size = 1 << 20;
+        opts.cache_bytes = 0;
         let mut log = LogStore::open_with(&dir, &opts).unwrap();
         let entry = |index| Entry {
             log_id: LogId::new(Vote::new(1, NodeId(1)).leader_id, index),

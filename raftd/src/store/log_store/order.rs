@@ -78,7 +78,8 @@ impl LogStore {
         let Some(progress) = log_index.progress.filter(|p| p.checkpointed != index) else {
             return Ok(());
         };
-        let (at, flushed) = (index.unwrap_or(0), log_index.flushed.unwrap_or(0));
+        let at = index.unwrap_or(0);
+        let flushed = log_index.flushed.unwrap_or(0);
         let check = |holds: bool, violation: &str| require(holds, "checkpoint at", at, violation);
         check(index > progress.checkpointed, "before the last checkpoint")?;
         check(index <= progress.applied, "not applied")?;

@@ -78,9 +78,11 @@ impl LogShared {
 
 /// Reads entries from the WAL, up to `budget` bytes but at least one.
 fn read(disk_reads: &[DiskRead], budget: usize) -> io::Result<Vec<Entry>> {
-    let (mut entries, mut taken) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut taken = 0;
     for disk_read in disk_reads {
-        let (segment, range) = (&disk_read.segment, disk_read.range.clone());
+        let segment = &disk_read.segment;
+        let range = disk_read.range.clone();
         let mut full = false;
         segment.entries(disk_read.from, range, |pos, body| {
             let entry = entry(disk_read, pos, body)?;
@@ -260,7 +262,8 @@ impl DeferredPayload {
         if let EntryPayload::Normal(command) = &mut entry.payload {
             let payload = &mut command.payload;
             if matches!(payload.at, Location::Memory(_)) && payload.len > PREFETCH_PAYLOAD_MAX {
-                let (shared, index) = (shared.clone(), entry.log_id.index);
+                let shared = shared.clone();
+                let index = entry.log_id.index;
                 payload.at = Location::Log(Arc::new(DeferredPayload { shared, index }));
             }
         }

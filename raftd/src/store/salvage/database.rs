@@ -108,8 +108,10 @@ impl Database {
         root: Option<usize>,
         log: &DamagedLog,
     ) -> Option<Self> {
-        let (mut sum, mut digest, mut applied, mut has_records) =
-            (DigestSum::default(), None, None, false);
+        let mut sum = DigestSum::default();
+        let mut digest = None;
+        let mut applied = None;
+        let mut has_records = false;
         let mut walked = pages.walk(root, &mut |key, value| {
             sum = sum.with(digest_of(key, Some(value)));
             has_records |= key >= SHARED;
@@ -141,9 +143,10 @@ impl Database {
             });
         }
         has_records.then(|| Database {
-            last_replayable: match can_replay {
-                true => log.last_replayable(position),
-                false => position,
+            last_replayable: if can_replay {
+                log.last_replayable(position)
+            } else {
+                position
             },
             source: Some((name, pages, root)),
             walked,
@@ -182,7 +185,9 @@ impl Database {
         let Some((_, pages, root)) = &self.source else {
             return Ok(());
         };
-        let (mut batch, mut bytes, mut done) = (Vec::new(), 0, Ok(()));
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        let mut done = Ok(());
         let load = |batch: Vec<(Vec<u8>, Vec<u8>)>| {
             let records = batch.iter().map(|(key, value)| (&key[..], &value[..]));
             meta.import(&records.collect::<Vec<_>>())
@@ -194,7 +199,8 @@ impl Database {
             batch.push((key.to_vec(), value.to_vec()));
             bytes += key.len() + value.len();
             if bytes > LOAD {
-                (bytes, done) = (0, load(std::mem::take(&mut batch)));
+                bytes = 0;
+                done = load(std::mem::take(&mut batch));
             }
         });
         done.and_then(|()| load(batch))
@@ -248,10 +254,12 @@ impl fmt::Display for Database {
         // is one damaged record, and a range from `key+0` is a gap after the readable `key`.
         for range in &self.lost().0 {
             let first = range.start.strip_suffix(&[0]).unwrap_or(&range.start);
-            match range.end.strip_suffix(&[0]) == Some(&range.start) {
-                true => write!(f, "\ndatabase: damaged: {}", describe(&range.start))?,
-                false if first.is_empty() => write!(f, "\ndatabase: damaged at the beginning")?,
-                false => write!(f, "\ndatabase: damaged after {}", describe(first))?,
+            if range.end.strip_suffix(&[0]) == Some(&range.start) {
+                write!(f, "\ndatabase: damaged: {}", describe(&range.start))?;
+            } else if first.is_empty() {
+                write!(f, "\ndatabase: damaged at the beginning")?;
+            } else {
+                write!(f, "\ndatabase: damaged after {}", describe(first))?;
             }
         }
         Ok(())

@@ -79,9 +79,10 @@ impl Salvage<'_> {
             fsck::files::set_file(&mut meta.write(), highest, file, self.time)?;
         }
         fsck::files::for_each_file(meta, |ino, inode| {
-            match inode.nlink > 0 || inode.is_hidden() {
-                true => self.check(ino, &inode),
-                false => Ok(()),
+            if inode.nlink > 0 || inode.is_hidden() {
+                self.check(ino, &inode)
+            } else {
+                Ok(())
             }
         })?;
         Ok(highest)
@@ -101,10 +102,12 @@ impl Salvage<'_> {
 
     /// The length that a backing file of `len` bytes has after the salvage.
     pub(super) fn kept_len(&self, ino: InodeNo, inode: &Inode, len: u64) -> u64 {
-        match inode.is_hidden() {
-            true => inode.size(),
-            false if self.has_surplus(ino) => len.min(inode.size()),
-            false => len,
+        if inode.is_hidden() {
+            inode.size()
+        } else if self.has_surplus(ino) {
+            len.min(inode.size())
+        } else {
+            len
         }
     }
 
@@ -141,7 +144,8 @@ impl Salvage<'_> {
         if file::get(&self.meta.read(), file)?.is_some() {
             return Ok(None);
         }
-        let (owner, (_, len)) = (file::owner(&self.meta.read(), file)?, self.open(file)?);
+        let owner = file::owner(&self.meta.read(), file)?;
+        let (_, len) = self.open(file)?;
         let Some(ino) = owner.filter(|_| len > 0 && !self.has_surplus(file)) else {
             self.dead.insert(file);
             return Ok(None);
@@ -200,7 +204,8 @@ impl Salvage<'_> {
     /// In a dry run: if a file has lost extent records, allocates each extent that has data.  An
     /// offline export would take them for holes.
     fn cover_data(&self, ino: InodeNo, inode: &Inode, file: &File) -> Result<(), MetaError> {
-        let (size, blocks) = (inode.size(), inode.contents_blocks());
+        let size = inode.size();
+        let blocks = inode.contents_blocks();
         if self.is_complete || blocks > 0 && blocks == extent::count(&self.meta.read(), ino)? {
             return Ok(());
         }
@@ -221,11 +226,13 @@ impl Salvage<'_> {
         bitmap: Bitmap,
         size: u64,
     ) -> Result<bool, MetaError> {
-        let (first, offset) = (extent * EXTENT_BLOCKS, extent * EXTENT_BYTES);
+        let first = extent * EXTENT_BLOCKS;
+        let offset = extent * EXTENT_BYTES;
         let count = (size - offset).div_ceil(BLOCK).min(EXTENT_BLOCKS);
         let mut known = self.checksums.checksums(ino, first, count)?;
         known.resize(count as usize, UNKNOWN);
-        let (mut checksums, mut differs) = (Vec::new(), false);
+        let mut checksums = Vec::new();
+        let mut differs = false;
         for (n, known) in (0..).zip(&known) {
             let at = offset + n * BLOCK;
             let block = match self.data.read(ino, at, BLOCK as usize) {

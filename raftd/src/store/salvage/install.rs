@@ -175,9 +175,10 @@ pub fn finish(dir: &Path) -> io::Result<()> {
     let (is_all, number) = parse(&text)?;
     let keep = |part| {
         // After a crash, the restore from a journal can recreate a part that is already renamed.
-        let number = match damaged(dir, part, number).exists() {
-            true => Stage(dir).number(),
-            false => number,
+        let number = if damaged(dir, part, number).exists() {
+            Stage(dir).number()
+        } else {
+            number
         };
         ignore_missing(rename(dir.join(part), damaged(dir, part, number)))
     };

@@ -184,9 +184,10 @@ fn build(
     if may_write {
         salvage.remove_dead().map_err(at(&files))?;
         let vote = Vote::new(log.term.max(term) + 1, identity.node);
-        let index = match salvage.is_complete {
-            true => index,
-            false => index.max(log.end()) + SKIP,
+        let index = if salvage.is_complete {
+            index
+        } else {
+            index.max(log.end()) + SKIP
         };
         let id = LogId::new(vote.leader_id, index);
         seal(meta, identity.node, id)?;
@@ -200,12 +201,14 @@ fn build(
 /// Reads the current log or the quarantined one.  Returns it with the name of its directory.
 fn read_log(dir: &Path) -> Result<(&'static str, DamagedLog), StoreError> {
     let read = |name| DamagedLog::read(&dir.join(name), &dir.join("data"), 0).map_err(at(dir));
-    let (used, quarantined) = (read("wal")?, read("wal.bad")?);
+    let used = read("wal")?;
+    let quarantined = read("wal.bad")?;
     // The log that replaced a damaged one says nothing about losses until it has entries.
     let is_quarantined = !matches!(quarantine::load(dir), Ok(None));
-    match is_quarantined && used.from(quarantined.end()).next().is_none() {
-        true => Ok(("wal.bad", quarantined)),
-        false => Ok(("wal", used)),
+    if is_quarantined && used.from(quarantined.end()).next().is_none() {
+        Ok(("wal.bad", quarantined))
+    } else {
+        Ok(("wal", used))
     }
 }
 

@@ -78,9 +78,10 @@ impl OfflineStore {
         let may_lack_copies = !losses.is_empty();
         let (log_name, log) = read_log(dir)?;
         let mut scratch = Scratch { dir, stage: None };
-        let database = match format < FIRST_COMPLETE_FORMAT && scratch.convert()? {
-            true => Database::choose_among(dir, &[STAGED_META], &log)?,
-            false => Database::choose(dir, &log)?,
+        let database = if format < FIRST_COMPLETE_FORMAT && scratch.convert()? {
+            Database::choose_among(dir, &[STAGED_META], &log)?
+        } else {
+            Database::choose(dir, &log)?
         };
         if !database.is_complete && !keep_going {
             return Err(format!("the metadata are damaged: {KEEP_GOING}").into());
@@ -95,7 +96,8 @@ impl OfflineStore {
         };
         let last = replay::trial(open()?, &log, &database);
 
-        let (mut meta, mut overlay) = (open()?, DataOverlay::default());
+        let mut meta = open()?;
+        let mut overlay = DataOverlay::default();
         if is_for_snapshot {
             meta.set_lost(database.lost().clone());
         }
@@ -108,13 +110,15 @@ impl OfflineStore {
         let is_mixed = resynced(dir) >= next(last).max(1);
         let is_lossy = is_mixed || !salvage.is_complete;
         if is_lossy && !keep_going {
-            let cause = match salvage.is_complete {
-                true => "a resync is unfinished",
-                false => "the log is damaged or missing",
+            let cause = if salvage.is_complete {
+                "a resync is unfinished"
+            } else {
+                "the log is damaged or missing"
             };
             return Err(format!("{cause}: {KEEP_GOING}").into());
         }
-        let (mut uncertain, mut notes) = (HashSet::new(), Notes::new());
+        let mut uncertain = HashSet::new();
+        let mut notes = Notes::new();
         let disk = ChecksumTable {
             meta: &meta,
             data: &data,
@@ -174,7 +178,8 @@ impl OfflineStore {
 
     /// Reads `len` bytes of a file that is not inline.  None if they are corrupt or missing.
     pub fn read(&self, ino: InodeNo, offset: u64, len: usize) -> io::Result<Option<Vec<u8>>> {
-        let (meta, data) = (&self.meta, &self.data);
+        let meta = &self.meta;
+        let data = &self.data;
         let disk = ChecksumTable { meta, data };
         self.overlay.read(&disk, &self.log, ino, offset, len)
     }
@@ -265,7 +270,8 @@ impl Scratch<'_> {
     /// Copies a database of format 1, in the current format.  False if there is no such database.
     fn convert(&mut self) -> Outcome<bool> {
         self.create().map_err(no_scratch)?;
-        let (old, new) = (self.dir.join("meta"), self.dir.join(STAGED_META));
+        let old = self.dir.join("meta");
+        let new = self.dir.join(STAGED_META);
         match migrate::convert(&old, &new) {
             Err(e) if !e.is_damage() => Err(no_scratch(e)),
             converted => Ok(converted?),

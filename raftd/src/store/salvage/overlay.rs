@@ -107,7 +107,8 @@ impl Pieces {
             new.extend(piece.clip(&(0..at.start)));
             new.extend(piece.clip(&(at.end..u64::MAX)));
         }
-        let (source, offset) = (source.filter(|_| !at.is_empty()), 0);
+        let source = source.filter(|_| !at.is_empty());
+        let offset = 0;
         new.extend(source.map(|source| Piece { at, source, offset }));
         self.0
             .extend(new.into_iter().map(|piece| (piece.at.end, piece)));
@@ -148,10 +149,12 @@ impl DataOverlay {
                 from, offset, len, ..
             } => {
                 // The source is overwritten only after its copy exists.
-                let pieces = match disk.data.exists(ino) {
-                    true => Pieces::of(Source::File(ino), len),
-                    false if is_ahead => Pieces::of(Source::Lost, len),
-                    false => self.pieces(disk, from)?.slice(offset..offset + len),
+                let pieces = if disk.data.exists(ino) {
+                    Pieces::of(Source::File(ino), len)
+                } else if is_ahead {
+                    Pieces::of(Source::Lost, len)
+                } else {
+                    self.pieces(disk, from)?.slice(offset..offset + len)
                 };
                 self.files.insert(ino, pieces);
                 return Ok(());
@@ -193,7 +196,8 @@ impl DataOverlay {
         };
         let mut bytes = Vec::with_capacity(len);
         for piece in pieces.slice(offset..offset + len as u64).0.into_values() {
-            let (from, len) = (piece.offset, (piece.at.end - piece.at.start) as usize);
+            let from = piece.offset;
+            let len = (piece.at.end - piece.at.start) as usize;
             let part = |all: &Bytes| Some(all.get(from as usize..)?.get(..len)?.to_vec());
             let found = match piece.source {
                 Source::File(file) => self.read_file(disk, file, from, len)?,
@@ -220,7 +224,8 @@ impl DataOverlay {
         offset: u64,
         len: usize,
     ) -> io::Result<Option<Vec<u8>>> {
-        let (first, lead) = (offset / BLOCK, (offset % BLOCK) as usize);
+        let first = offset / BLOCK;
+        let lead = (offset % BLOCK) as usize;
         let whole = (lead + len).next_multiple_of(BLOCK as usize);
         let mut bytes = match disk.data.read(ino, first * BLOCK, whole) {
             Err(e) if is_unreadable(&e) || e.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -247,7 +252,8 @@ impl DataOverlay {
                 return Ok(None);
             };
             let steps = cmd.steps()?.into_iter().map(|(cmd, _)| cmd.payload.bytes());
-            (*index, *payloads) = (id.index, steps.collect::<io::Result<_>>()?);
+            *payloads = steps.collect::<io::Result<_>>()?;
+            *index = id.index;
         }
         Ok(payloads.get(id.step).cloned())
     }

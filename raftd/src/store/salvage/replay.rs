@@ -84,7 +84,8 @@ impl Salvage<'_> {
         indexes: Range<u64>,
         mut each: impl FnMut(&Step<'_>) -> MetaResult<()>,
     ) -> MetaResult<()> {
-        let (meta, log) = (self.meta, self.log);
+        let meta = self.meta;
+        let log = self.log;
         for index in indexes {
             log.indirect.set_applied(index.saturating_sub(1));
             apply(meta, log, index, |step| {
@@ -101,7 +102,9 @@ impl Salvage<'_> {
     /// Redoes `op` on a backing file, and drops the checksums of the changed
     /// blocks, which are recomputed later.  A dry run only notes created and removed files.
     fn change(&mut self, op: &DataOp, step: &Step<'_>) -> io::Result<()> {
-        let (ino, size, bytes) = (op.ino(), step.old_size, &step.payload.bytes()?);
+        let ino = op.ino();
+        let size = step.old_size;
+        let bytes = &step.payload.bytes()?;
         match op {
             DataOp::Remove { .. } => {
                 self.dead.insert(ino);
@@ -142,7 +145,8 @@ impl Salvage<'_> {
             let first = changed.start.min(size) / BLOCK;
             return self.checksums.truncate_checksums(ino, first * BLOCK);
         }
-        let (first, end) = (changed.start / BLOCK, changed.end.div_ceil(BLOCK));
+        let first = changed.start / BLOCK;
+        let end = changed.end.div_ceil(BLOCK);
         self.checksums.clear_checksums(ino, first, end)
     }
 

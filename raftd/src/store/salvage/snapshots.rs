@@ -69,10 +69,14 @@ impl Salvage<'_> {
             let unnamed = Subject::Other("snapshots that are not listed".into());
             self.notes.insert((unnamed, "lost, if there were any"));
         }
-        let found = match database.is_loss_known() && !snapshots::depend_on(database.lost()) {
-            true if all.is_empty() => return Ok(()),
-            true => self.remove_damaged(stage, next).map(Some),
-            false => Ok(None),
+        let found = if database.is_loss_known() && !snapshots::depend_on(database.lost()) {
+            if all.is_empty() {
+                return Ok(());
+            } else {
+                self.remove_damaged(stage, next).map(Some)
+            }
+        } else {
+            Ok(None)
         };
         let removed = match found {
             Err(e) if e.is_damage() => None,
@@ -168,7 +172,8 @@ impl Salvage<'_> {
         bitmap: Bitmap,
         (size, end): (u64, u64),
     ) -> io::Result<Option<u64>> {
-        let (first, offset) = (extent * EXTENT_BLOCKS, extent * EXTENT_BYTES);
+        let first = extent * EXTENT_BLOCKS;
+        let offset = extent * EXTENT_BYTES;
         let count = (end - offset).div_ceil(BLOCK).min(EXTENT_BLOCKS);
         let mut known = self.checksums.checksums(ino, first, count)?;
         known.resize(count as usize, UNKNOWN);

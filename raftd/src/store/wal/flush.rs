@@ -231,7 +231,8 @@ impl Flusher {
     /// Writes the large appends of the next group to their backing files, and replaces their
     /// payloads by references.  The data is durable before any record refers to it.
     fn write_indirect(&mut self) -> io::Result<()> {
-        let (mut files, mut size) = (BTreeMap::<_, Vec<_>>::new(), 0);
+        let mut files = BTreeMap::<_, Vec<_>>::new();
+        let mut size = 0;
         for record in &mut self.pending {
             size += record.size();
             if size > GROUP_MAX {
@@ -241,7 +242,8 @@ impl Flusher {
                 files.entry(ino).or_default().push((offset, record));
             }
         }
-        let (indirect, counters) = (&self.shared.indirect, &self.shared.counters);
+        let indirect = &self.shared.indirect;
+        let counters = &self.shared.counters;
         for (ino, records) in files {
             let appends = records.iter().map(|(offset, record)| IndirectAppend {
                 index: record.index,
@@ -322,7 +324,8 @@ impl Flusher {
         self.mark_and_retire()?;
         let shared = self.shared.clone();
         let counters = &shared.counters;
-        let (mut seen, began) = (0, Instant::now());
+        let mut seen = 0;
+        let began = Instant::now();
         loop {
             self.write_ahead_of_queue(seen)?;
             seen = self.pending.len();
@@ -348,9 +351,10 @@ impl Flusher {
             }
             if queue.records.is_empty() {
                 queue.sleeping = true;
-                queue = match awaits_checkpoint {
-                    true => shared.wake.wait_timeout(queue, CHECKPOINT_POLL).0,
-                    false => shared.wake.wait(queue),
+                queue = if awaits_checkpoint {
+                    shared.wake.wait_timeout(queue, CHECKPOINT_POLL).0
+                } else {
+                    shared.wake.wait(queue)
                 };
                 queue.sleeping = false;
             }
@@ -361,7 +365,9 @@ impl Flusher {
     /// While the log waits for a segment: writes the pending records from position `from` on that
     /// `can_overtake` into the RESERVE of the current one.
     fn write_ahead_of_queue(&mut self, from: usize) -> io::Result<()> {
-        let (mut overtaking, mut size, mut at) = (Vec::new(), MARK, from);
+        let mut overtaking = Vec::new();
+        let mut size = MARK;
+        let mut at = from;
         while let Some(record) = self.pending.get(at) {
             if !self.can_overtake(record, at) {
                 at += 1;
@@ -370,14 +376,16 @@ impl Flusher {
             let is_vote = record.kind == Kind::Vote;
             let kept = MARKS + if is_vote { PURGES } else { 0 };
             let end = self.offset + (size + record.size()) as u64 + kept;
-            match end > self.segment.size() {
-                true if is_vote => at += 1,
-                // Purges must stay in order.
-                true => break,
-                false => {
-                    size += record.size();
-                    overtaking.extend(self.pending.remove(at));
+            if end > self.segment.size() {
+                if is_vote {
+                    at += 1;
+                } else {
+                    // Purges must stay in order.
+                    break;
                 }
+            } else {
+                size += record.size();
+                overtaking.extend(self.pending.remove(at));
             }
         }
         if overtaking.is_empty() {
@@ -504,7 +512,8 @@ impl Flusher {
     fn append_payload(&mut self, kind: Kind, index: u64, payload: Bytes, crc: u32) {
         let len = payload.len();
         let salt = self.segment.salt();
-        let (out, chain) = (&mut self.copied, &mut self.chain);
+        let out = &mut self.copied;
+        let chain = &mut self.chain;
         put_header(out, salt, chain, kind, index, len, crc);
         if len < COPY_MAX {
             out.extend_from_slice(&payload);
@@ -533,12 +542,14 @@ impl Flusher {
         let padding = (end - self.offset) as usize;
         self.copied.resize(self.copied.len() + padding, 0);
         let mut slices = Vec::with_capacity(2 * self.payloads.len() + 1);
-        let (mut rest, mut at) = (self.copied.as_slice(), 0);
+        let mut rest = self.copied.as_slice();
+        let mut at = 0;
         for (before, payload) in &self.payloads {
             let (head, tail) = rest.split_at(before - at);
             slices.push(IoSlice::new(head));
             slices.push(IoSlice::new(payload));
-            (rest, at) = (tail, *before);
+            rest = tail;
+            at = *before;
         }
         slices.push(IoSlice::new(rest));
         let began = Instant::now();
@@ -662,7 +673,8 @@ fn write_all(
     mut slices: &mut [IoSlice<'_>],
     mut at: u64,
 ) -> io::Result<()> {
-    let (stalled, mut has_waited) = (&shared.counters.stalled, false);
+    let stalled = &shared.counters.stalled;
+    let mut has_waited = false;
     // Skip empty slices at the front, which would make pwritev(2) return 0.
     IoSlice::advance_slices(&mut slices, 0);
     while !slices.is_empty() {

@@ -458,7 +458,8 @@ impl Wal {
     }
 
     pub fn growth(&self, bytes: u64, peak: u64) -> u64 {
-        let (filled, size) = (&self.shared.counters.filled, self.segment_size);
+        let filled = &self.shared.counters.filled;
+        let size = self.segment_size;
         let excess = bytes.saturating_sub(size.saturating_sub(filled.load(Ordering::Relaxed)));
         // A write that does not fit leaves the end of its segment unused.
         let unused = IO_MAX.min(self.entry_max) as u64;

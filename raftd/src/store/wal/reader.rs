@@ -63,7 +63,8 @@ impl Segment {
                 self.note_damage();
                 return Err(invalid(format!("{self}: checksum mismatch at offset {at}")));
             };
-            (at, chain) = (head.next(at), Some(head.chain));
+            at = head.next(at);
+            chain = Some(head.chain);
         }
         Ok((at <= last).then_some(ScrubPos { at, chain }))
     }
@@ -78,9 +79,11 @@ impl Segment {
     ) -> io::Result<()> {
         let mut cursor = SegmentCursor::new(self);
         cursor.window = READ_AHEAD;
-        let (mut pos, mut chain) = (from, None);
+        let mut pos = from;
+        let mut chain = None;
         while pos.index < range.end {
-            let (at, index) = (pos.offset, pos.index);
+            let at = pos.offset;
+            let index = pos.index;
             let damaged = || self.damaged(pos);
             let head = cursor.head(at)?.filter(|head| follows(head, chain));
             let head = head.ok_or_else(damaged)?;

@@ -281,7 +281,8 @@ impl Base {
     pub fn encode(&self) -> Vec<u8> {
         let WalPos { segment, offset } = self.prev;
         let (first, last) = self.state.live.unwrap_or((1, 0));
-        let (chain, purged) = (u64::from(self.prev_chain), self.state.purge.0);
+        let chain = u64::from(self.prev_chain);
+        let purged = self.state.purge.0;
         let words = [segment.0, offset, chain, first, last, purged];
         let mut out = words.map(u64::to_le_bytes).concat();
         for body in [&self.state.vote, &self.state.committed, &self.state.purge.1] {
@@ -295,7 +296,8 @@ impl Base {
         let mut take = ByteReader(body);
         let prev = WalPos::decode(&mut take)?;
         let prev_chain = take.u64()? as u32;
-        let (first, last) = (take.u64()?, take.u64()?);
+        let first = take.u64()?;
+        let last = take.u64()?;
         let purged = take.u64()?;
         Some(Base {
             prev,
@@ -353,7 +355,8 @@ mod tests {
                     58bd8593000000006162630000000000";
         assert_eq!(record, bytes(want));
 
-        let (segment, offset) = (SegmentId(1), 2);
+        let segment = SegmentId(1);
+        let offset = 2;
         let mark = Mark {
             durable: WalPos { segment, offset },
             offset: 3,
@@ -396,7 +399,8 @@ mod tests {
 
     #[test]
     fn a_record_is_chained_to_its_predecessor() {
-        let (mut out, mut chain) = (Vec::new(), 5);
+        let mut out = Vec::new();
+        let mut chain = 5;
         put(&mut out, 1, &mut chain, Kind::Vote, 0, b"abc");
         assert_eq!(out.len(), record_len(3));
         let head = RecordHeader::decode(&out, 1).unwrap();

@@ -237,7 +237,8 @@ impl Recovery<'_> {
             prev_chain,
             state: self.state.clone(),
         };
-        let (mut image, mut chain) = (Vec::new(), prev_chain);
+        let mut image = Vec::new();
+        let mut chain = prev_chain;
         let body = base.encode();
         put(&mut image, segment.salt(), &mut chain, Kind::Base, 0, &body);
         (image, chain)
@@ -295,9 +296,10 @@ impl Recovery<'_> {
             self.rewrite_in_place(newest, &tail)?;
             tail = scan_tail(newest)?;
         }
-        let durable = match tail.has_mark || newest.genesis() {
-            true => WalPos::new(newest_id, tail.from),
-            false => newest.base.prev,
+        let durable = if tail.has_mark || newest.genesis() {
+            WalPos::new(newest_id, tail.from)
+        } else {
+            newest.base.prev
         };
         let segment = newest.segment.clone();
 
@@ -337,7 +339,8 @@ impl Recovery<'_> {
 
     /// Passes a record to the index.
     fn report(&self, record: &ReplayedRecord<'_>) -> Result<(), WalError> {
-        let (segment, offset) = (record.segment.id(), record.offset);
+        let segment = record.segment.id();
+        let offset = record.offset;
         self.index.recovered(record).map_err(|e| match e {
             ReplayError::Misplaced => bit_rot(segment, offset),
             ReplayError::Unknown => WalError::Unknown { segment, offset },
@@ -413,7 +416,8 @@ impl Recovery<'_> {
     ) -> Result<u32, WalError> {
         self.ring.push_back(LiveSegment::new(segment));
         let mut cursor = SegmentCursor::new(segment);
-        let (mut at, mut payload) = (from, None);
+        let mut at = from;
+        let mut payload = None;
         while at < end {
             let rot = bit_rot(segment.id(), at);
             let Some((head, body)) = cursor.record(at, |head| head.follows(chain))? else {
@@ -443,7 +447,8 @@ impl Recovery<'_> {
                     self.report(&record)?;
                 }
             }
-            (at, chain) = (head.next(at), head.chain);
+            at = head.next(at);
+            chain = head.chain;
         }
         if at != end {
             return Err(bit_rot(segment.id(), end));
@@ -453,7 +458,8 @@ impl Recovery<'_> {
 
     /// Updates the recovered state with a record; false if it is invalid at this position.
     fn track(&mut self, record: &ReplayedRecord<'_>) -> bool {
-        let (kind, index) = (record.kind, record.index);
+        let kind = record.kind;
+        let index = record.index;
         match kind {
             Kind::Mark => return true,
             Kind::Base | Kind::Payload | Kind::Indirect => return false,
@@ -494,7 +500,8 @@ impl Recovery<'_> {
         prev_chain: u32,
     ) -> Result<(u64, u32), WalError> {
         let spare = self.pool.take_any()?;
-        let (fresh, file) = (spare.segment, spare.file);
+        let fresh = spare.segment;
+        let file = spare.file;
         let (mut image, base_chain) = self.image(&fresh, prev, prev_chain);
         let base = image.len();
         copy_tail(newest, tail, &mut image, fresh.salt(), base_chain)?;
@@ -517,7 +524,8 @@ impl Recovery<'_> {
     /// Makes `tail` durable where it is, and adds a mark.  Like every append, this assumes that a
     /// torn write keeps the bytes that it does not change.
     fn rewrite_in_place(&self, newest: &ActiveSegment, tail: &WalTail) -> Result<(), WalError> {
-        let (segment, file) = (&newest.segment, self.pool.open_write(newest.segment.id())?);
+        let segment = &newest.segment;
+        let file = self.pool.open_write(newest.segment.id())?;
         let from = if tail.has_mark {
             tail.from
         } else {
@@ -534,7 +542,8 @@ impl Recovery<'_> {
             offset,
             nonce: random_u64()?,
         };
-        let (mut record, salt) = (Vec::new(), segment.salt());
+        let mut record = Vec::new();
+        let salt = segment.salt();
         put(&mut record, salt, &mut chain, Kind::Mark, 0, &mark.encode());
         file.write_all_at(&record, offset)?;
         Ok(file.persist_data()?)
@@ -560,14 +569,16 @@ fn copy_tail(
     mut new_chain: u32,
 ) -> Result<(), WalError> {
     let mut cursor = SegmentCursor::new(segment);
-    let (mut at, mut chain) = (tail.from, tail.chain);
+    let mut at = tail.from;
+    let mut chain = tail.chain;
     while at < tail.whole.0 {
         let record = cursor.record(at, |head| head.follows(chain))?;
         let (head, body) = record.ok_or(bit_rot(segment.id(), at))?;
         if !matches!(head.kind, Kind::Mark | Kind::Base) {
             put(image, salt, &mut new_chain, head.kind, head.index, body);
         }
-        (at, chain) = (head.next(at), head.chain);
+        at = head.next(at);
+        chain = head.chain;
     }
     Ok(())
 }
@@ -591,7 +602,9 @@ fn scan_tail(newest: &ActiveSegment) -> Result<WalTail, WalError> {
             Kind::Mark => {
                 let here = WalPos::new(newest.segment.id(), at);
                 if Mark::decode(body).is_some_and(|mark| mark.durable == here) {
-                    (found.from, found.chain, found.has_mark) = (at, chain, true);
+                    found.from = at;
+                    found.chain = chain;
+                    found.has_mark = true;
                     found.needs_rewrite = false;
                     found.committed = None;
                 }
@@ -601,7 +614,8 @@ fn scan_tail(newest: &ActiveSegment) -> Result<WalTail, WalError> {
             Kind::Payload | Kind::Indirect => {}
             _ => found.needs_rewrite = true,
         }
-        (found.end, chain) = (head.next(at), head.chain);
+        found.end = head.next(at);
+        chain = head.chain;
         if !matches!(head.kind, Kind::Payload | Kind::Indirect) {
             found.whole = (found.end, chain);
         }

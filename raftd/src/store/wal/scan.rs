@@ -75,10 +75,11 @@ pub fn scan(
         let (bytes, unreadable) = read(&path(id), SEGMENT_MAX)?;
         let Some(salt) = salt(&bytes, id) else {
             let follows_spare = unused.last() == Some(&SegmentId(id.0.saturating_sub(1)));
-            match header(&bytes).is_some() || follows_spare {
+            if header(&bytes).is_some() || follows_spare {
                 // It was being recycled, or is a spare itself.
-                true => unused.push(id),
-                false => each(id, 0, ScanItem::Gap),
+                unused.push(id);
+            } else {
+                each(id, 0, ScanItem::Gap);
             }
             continue;
         };
@@ -187,7 +188,9 @@ fn items(bytes: &[u8], id: SegmentId, salt: u64, end: Option<usize>) -> Vec<(usi
 /// Follows the chain of records up to `end`.  Where it breaks, adds one gap and searches for the
 /// next intact record.
 fn walk(bytes: &[u8], salt: u64, end: usize) -> Vec<(usize, ScanItem<'_>)> {
-    let (mut items, mut at, mut chain) = (Vec::new(), START, None);
+    let mut items = Vec::new();
+    let mut at = START;
+    let mut chain = None;
     while at < end {
         let Some(head) = record_header(bytes, at, salt, chain) else {
             if chain.take().is_some() || at == START {
@@ -206,7 +209,8 @@ fn walk(bytes: &[u8], salt: u64, end: usize) -> Vec<(usize, ScanItem<'_>)> {
             None => ScanItem::Damaged { kind, index },
         };
         items.push((at, item));
-        (at, chain) = (head.next(at as u64) as usize, Some(head.chain));
+        at = head.next(at as u64) as usize;
+        chain = Some(head.chain);
     }
     items
 }
@@ -233,7 +237,8 @@ fn record_header(bytes: &[u8], at: usize, salt: u64, chain: Option<u32>) -> Opti
 fn identify_base(items: &mut [(usize, ScanItem<'_>)]) {
     if let [(START, first @ ScanItem::Gap), (next, _), ..] = items {
         if *next < START + BASE_AND_ENTRY {
-            let (kind, index) = (Kind::Base, 0);
+            let kind = Kind::Base;
+            let index = 0;
             *first = ScanItem::Damaged { kind, index };
         }
     }

@@ -335,9 +335,10 @@ impl SegmentPool {
     pub fn run(self: Arc<SegmentPool>, shared: &WalShared) {
         while self.wait_for_work() {
             let can_recycle = !self.spares.lock().free.is_empty();
-            let made = match can_recycle || self.has_space_for_new() {
-                true => self.prepare(self.must_shrink(shared)),
-                false => Err(Errno::ENOSPC.into()),
+            let made = if can_recycle || self.has_space_for_new() {
+                self.prepare(self.must_shrink(shared))
+            } else {
+                Err(Errno::ENOSPC.into())
             };
             if self.spares.lock().closed {
                 return;
@@ -366,9 +367,10 @@ impl SegmentPool {
                 refill_at = Instant::now() + REFILL_INTERVAL;
                 continue;
             }
-            spares = match more {
-                true => self.changed.wait_timeout(spares, left).0,
-                false => self.changed.wait(spares),
+            spares = if more {
+                self.changed.wait_timeout(spares, left).0
+            } else {
+                self.changed.wait(spares)
             };
         }
         !spares.closed
@@ -384,7 +386,8 @@ impl SegmentPool {
 
     /// Whether a new segment would leave enough space for apply.
     fn has_space_for_new(&self) -> bool {
-        let (size, is_cow) = (self.size, cow::is_cow(&self.files.dir));
+        let size = self.size;
+        let is_cow = cow::is_cow(&self.files.dir);
         let measure = || cow::exact_space(&self.files.dir);
         let available = self
             .account
@@ -397,7 +400,9 @@ impl SegmentPool {
         let spares = self.spares.lock();
         let bytes = (live + spares.ready.len() + spares.free.len()) as u64 * self.size;
         drop(spares);
-        let allowed = (self.account).log_allowance(bytes, self.size, || Disk::of(&self.files.dir));
+        let allowed = self
+            .account
+            .log_allowance(bytes, self.size, || Disk::of(&self.files.dir));
         allowed.map_or(usize::MAX, |bytes| {
             FILES_MIN.max((bytes / self.size) as usize)
         })
@@ -405,10 +410,8 @@ impl SegmentPool {
 
     /// Whether jobs need the space of a free file, and the log can continue without it.
     fn must_shrink(&self, shared: &WalShared) -> bool {
-        let (ready, live) = (
-            self.ready(),
-            shared.counters.segments.load(Ordering::Relaxed) as usize,
-        );
+        let ready = self.ready();
+        let live = shared.counters.segments.load(Ordering::Relaxed) as usize;
         ready >= KEPT
             && ready + live >= FILES_MIN
             && self.account.is_overdrawn(|| Disk::of(&self.files.dir))
@@ -486,7 +489,8 @@ impl SegmentPool {
 
     /// Removes the newest spare, if there are more than `kept` returns.
     pub fn remove_spare(&self, kept: impl FnOnce() -> usize) -> bool {
-        let (_changing, kept) = (self.changing.lock(), kept());
+        let _changing = self.changing.lock();
+        let kept = kept();
         let mut spares = self.spares.lock();
         let newest = (spares.ready.len() > kept).then(|| spares.ready.pop_back());
         let Some(id) = newest.flatten().map(|spare| spare.segment.id()) else {
@@ -637,7 +641,8 @@ mod tests {
     fn the_old_name_of_an_interrupted_rename_is_not_recycled() {
         let dir = crate::store::test_dir("linked");
         let pool = SegmentPool::new(&dir, 1 << 20).unwrap();
-        let (old, new) = (SegmentId(1), SegmentId(5));
+        let old = SegmentId(1);
+        let new = SegmentId(5);
         pool.start(new, []);
         let in_use = pool.take_any().unwrap();
         fs::hard_link(pool.files.path(new), pool.files.path(old)).unwrap();
@@ -660,9 +665,10 @@ mod tests {
             pool.release(spare.segment.id());
             pool.prepare(false).unwrap();
         }
-        let wanted = match pool.has_plenty() {
-            true => SPARES,
-            false => SPARES_MIN,
+        let wanted = if pool.has_plenty() {
+            SPARES
+        } else {
+            SPARES_MIN
         };
         assert_eq!(fs::read_dir(&dir).unwrap().count(), wanted + SPARES_OVER);
         fs::remove_dir_all(dir).unwrap();

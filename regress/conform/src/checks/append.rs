@@ -94,10 +94,8 @@ fn deliver(run: &Run, path: &Path, how: Descriptor, writer: usize, count: usize)
 
 fn deliver_all(run: &Run, how: Descriptor, per_node: usize) -> Result {
     let path = |node| run.dir(node).join("mbox");
-    let (writers, count) = (
-        run.nodes.len() * per_node,
-        run.options.mails.div_ceil(per_node),
-    );
+    let writers = run.nodes.len() * per_node;
+    let count = run.options.mails.div_ceil(per_node);
     files::create(&path(&run.nodes[0]), HEADER)?;
     run.step("appending");
     in_parallel(0..writers, |writer| {
@@ -117,7 +115,9 @@ fn verify(mailbox: &str, writers: usize, count: usize) -> Result {
         .strip_prefix(HEADER)
         .ok_or(Fault::new("its start is overwritten"))?;
     let mut last = vec![None; writers];
-    let (mut whole, mut torn, mut misplaced) = (0, 0, 0);
+    let mut whole = 0;
+    let mut torn = 0;
+    let mut misplaced = 0;
     for line in mails.split_inclusive('\n') {
         let mut numbers = line.split(' ').map(|word| word.parse::<usize>().ok());
         match (numbers.next().flatten(), numbers.next().flatten()) {
@@ -144,7 +144,8 @@ fn verify(mailbox: &str, writers: usize, count: usize) -> Result {
 /// Through a handle that it shares with an appender, its requests are those of an append, and
 /// dfs-posix(7) promises EIO and that nothing is overwritten.
 fn positional(trial: &Trial) -> Result {
-    let (path, remote) = (trial.reader_dir.join("f"), trial.writer_dir.join("f"));
+    let path = trial.reader_dir.join("f");
+    let remote = trial.writer_dir.join("f");
     let open_appender = || files::open(&path, OFlag::O_WRONLY | OFlag::O_APPEND);
     let mode = [OFlag::O_WRONLY, OFlag::O_RDWR][trial.variant / 2 % 2];
     let (appender, plain) = if trial.variant % 2 == 1 {

@@ -68,7 +68,8 @@ struct Position {
 
 impl Position {
     fn descend(run: &Run, top: &Path, depth: usize) -> Result<Position> {
-        let (mut dir, mut ancestors) = (open_dir(top)?, Vec::new());
+        let mut dir = open_dir(top)?;
+        let mut ancestors = Vec::new();
         for _ in 0..depth {
             ancestors.push(identity(&dir)?);
             dir = open_dir_at(&dir, c"d")?;
@@ -91,7 +92,8 @@ impl Position {
 }
 
 fn step_up(child: &File, expected: u64) -> Result<File> {
-    let (parent, inode) = (open_dir_at(child, c"..")?, identity(child)?);
+    let parent = open_dir_at(child, c"..")?;
+    let inode = identity(child)?;
     expect("inode of ..", identity(&parent)?, expected)?;
     if !files::list(&parent)?.iter().any(|entry| entry.1 == inode) {
         return Err(Fault::new(".. does not list the directory"));
@@ -157,10 +159,8 @@ fn outage(run: &Run) -> Result {
     const DEPTH: usize = 4;
     dig(run, &run.dir(&run.nodes[0]), DEPTH)?;
     for (round, node) in (0..run.options.rounds).zip(run.nodes.iter().cycle()) {
-        let (cut, heal) = (
-            hook::arm(run, "cut", node.number)?,
-            hook::arm_undo(run, "heal", node.number)?,
-        );
+        let cut = hook::arm(run, "cut", node.number)?;
+        let heal = hook::arm_undo(run, "heal", node.number)?;
         let position = Position::descend(run, &run.dir(node), DEPTH)?;
         churn(run)?;
         cut.fire()?;

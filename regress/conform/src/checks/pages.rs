@@ -60,7 +60,8 @@ fn request(path: &Path, oldest: usize) -> Result {
 fn replace(run: &Run) -> Result {
     for writer in run.nodes {
         let name = format!("page{}", writer.number);
-        let (path, temporary) = (run.dir(writer).join(&name), run.dir(writer).join("next"));
+        let path = run.dir(writer).join(&name);
+        let temporary = run.dir(writer).join("next");
         files::create(&path, &page(0))?;
         let published = AtomicUsize::new(0);
         let others = run.nodes.iter().filter(|node| node.number != writer.number);

@@ -99,7 +99,8 @@ impl Change {
     }
 
     fn prepare(self, trial: &Trial) -> Result {
-        let (dir, new) = (&trial.writer_dir, new_contents(trial));
+        let dir = &trial.writer_dir;
+        let new = new_contents(trial);
         let subdir = |name: &str, data| {
             files::mkdir(&dir.join(name))?;
             files::create(&dir.join(name).join("f"), data)
@@ -139,7 +140,8 @@ impl Change {
 
 fn attempt(run: &Run, trial: &Trial, change: Change, held: bool) -> Result {
     let access = ACCESSES[trial.variant % ACCESSES.len()];
-    let (path, new) = (trial.reader_dir.join(change.path()), new_contents(trial));
+    let path = trial.reader_dir.join(change.path());
+    let new = new_contents(trial);
 
     // OpenBSD shares one handle for each access mode, and sends no OPEN while it exists.
     let mut open_files = Vec::new();

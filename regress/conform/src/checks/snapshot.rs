@@ -37,7 +37,8 @@ fn dirty_mappings(run: &Run) -> Result {
     let first = &run.nodes[0];
     let mut mappings = Vec::new();
     for node in run.nodes {
-        let (dir, data) = (run.dir(node), "-".repeat(FILE_BYTES));
+        let dir = run.dir(node);
+        let data = "-".repeat(FILE_BYTES);
         let mapped = dir.join(format!("mapped{}", node.number));
         files::create(&dir.join(format!("plain{}", node.number)), &data)?;
         files::create(&mapped, &data)?;
@@ -74,10 +75,8 @@ fn dirty_mappings(run: &Run) -> Result {
 
 /// Overwrites a file of the snapshot, and then uses every node.
 fn overwrite(run: &Run, writer: &Node, round: usize) -> Result {
-    let (name, data) = (
-        format!("plain{}", writer.number),
-        (round % 10).to_string().repeat(FILE_BYTES),
-    );
+    let name = format!("plain{}", writer.number);
+    let data = (round % 10).to_string().repeat(FILE_BYTES);
     files::write_with(&run.dir(writer).join(&name), OFlag::empty(), &data)?;
     for node in run.nodes {
         let unrelated = format!("new{round}.{}.{}", writer.number, node.number);

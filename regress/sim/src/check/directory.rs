@@ -90,9 +90,10 @@ impl Tree {
     }
 
     fn find(&self, name: Name) -> Result<Option<Entry>, FsError> {
-        match name.0 == TOP || self.name_of(name.0).is_some() {
-            true => Ok(self.0.get(&name).copied()),
-            false => Err(FsError::Stale),
+        if name.0 == TOP || self.name_of(name.0).is_some() {
+            Ok(self.0.get(&name).copied())
+        } else {
+            Err(FsError::Stale)
         }
     }
 
@@ -140,7 +141,8 @@ impl Tree {
     }
 
     fn rename(&mut self, from: Name, to: Name, mode: RenameMode) -> Result<Outcome, FsError> {
-        let (target, source) = (self.find(to)?, self.get(from)?);
+        let target = self.find(to)?;
+        let source = self.get(from)?;
         let is_same = from == to || (target == Some(source) && source.ino != PLACEHOLDER);
         match (mode, target) {
             (RenameMode::NoReplace, Some(_)) => return Err(FsError::Exists),
@@ -202,7 +204,8 @@ impl Model for Tree {
     type Op = (DirOp, Outcome);
 
     fn step(&self, (op, outcome): &Self::Op) -> Option<Tree> {
-        let (mut tree, mut new) = (self.clone(), PLACEHOLDER);
+        let mut tree = self.clone();
+        let mut new = PLACEHOLDER;
         match (op, outcome) {
             (DirOp::Lookup(name), Outcome::Inode(ino)) => tree.replace_placeholder(*name, *ino),
             (DirOp::List(dir), Outcome::Entries(entries)) => {

@@ -80,7 +80,8 @@ impl<M: Model> Prefix<M> {
 
     /// Each event that can come next, with the prefix that results.
     fn extensions(&self, events: &[&Event<M::Op>], deadline: Moment) -> Vec<(usize, Prefix<M>)> {
-        let (candidates, mut found) = (self.candidates(events, deadline), Vec::new());
+        let candidates = self.candidates(events, deadline);
+        let mut found = Vec::new();
         for &i in &candidates {
             let Event { op, after, end, .. } = events[i];
             if candidates.iter().any(|&j| Some(events[j].start) == *after) {
@@ -109,7 +110,8 @@ pub fn check<M: Model>(history: &[Event<M::Op>]) -> Result<(), String> {
         done: vec![0; events.len().div_ceil(64)],
         state: M::default(),
     };
-    let (mut visited, mut order) = (HashSet::new(), Vec::new());
+    let mut visited = HashSet::new();
+    let mut order = Vec::new();
     let mut furthest = (0, empty.clone(), Vec::new());
     let mut stack = vec![(0, None, empty)];
     while let Some((depth, last, prefix)) = stack.pop_if(|_| visited.len() < STATES_MAX) {
@@ -129,9 +131,10 @@ pub fn check<M: Model>(history: &[Event<M::Op>]) -> Result<(), String> {
         }
     }
     let (due, prefix, order) = furthest;
-    let verdict = match stack.is_empty() {
-        true => "no valid order",
-        false => "no valid order within the search limit",
+    let verdict = if stack.is_empty() {
+        "no valid order"
+    } else {
+        "no valid order within the search limit"
     };
     let list = |of: &[usize]| String::from_iter(of.iter().map(|&i| format!("\n    {}", events[i])));
     let mut others = prefix.candidates(&events, events[due].end.expect("determinate"));

@@ -31,7 +31,8 @@ pub struct Grant {
 
 impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (client, kind) = (&self.client, self.kind.name());
+        let client = &self.client;
+        let kind = self.kind.name();
         write!(f, "{} to {} {client}: {kind}", self.granted, self.confirmed)?;
         self.token
             .map_or(Ok(()), |token| write!(f, ", token {token}"))

@@ -132,7 +132,8 @@ impl Client {
         let mut conf = Mount::new(MountId(0), "dfsctl".into());
         conf.timeout = timeout;
         let client = Client::new(host, conf, None);
-        let (receiver, readers) = (client.clone(), client.connect(vec![ours]));
+        let receiver = client.clone();
+        let readers = client.connect(vec![ours]);
         host.spawn("dfsctl", move || {
             receiver.receive(readers);
             receiver.protocol().close();

@@ -116,7 +116,8 @@ impl Protocol {
 
     pub fn connect(&mut self, writers: Vec<ImsgWriter<FusedToRaftd>>, is_mount: bool) {
         self.drop_abandoned(|_| true);
-        (self.writers, self.is_resumed) = (writers, !is_mount);
+        self.writers = writers;
+        self.is_resumed = !is_mount;
         if is_mount {
             self.notify(FusedToRaftd::Claims(self.claims()));
             self.retry(false);
@@ -125,7 +126,8 @@ impl Protocol {
     }
 
     pub fn disconnect(&mut self) {
-        (self.is_resumed, self.drops_replies) = (false, false);
+        self.is_resumed = false;
+        self.drops_replies = false;
         self.open_cache = OpenCache::default();
         for writer in take(&mut self.writers) {
             let _ = writer.shutdown();
@@ -145,8 +147,14 @@ impl Protocol {
     fn claims(&self) -> Vec<Claim> {
         let known = self.known.iter().map(|&ino| Claim::Known(ino));
         let pins = self.pins.iter().map(|(&ino, &n)| Claim::Pinned(ino, n));
-        let lost = (self.lost.iter()).map(|&(ino, owner)| Claim::LostLock { ino, owner });
-        let owners = (self.owners.iter()).map(|(&owner, grant)| (owner, grant.is_some()));
+        let lost = self
+            .lost
+            .iter()
+            .map(|&(ino, owner)| Claim::LostLock { ino, owner });
+        let owners = self
+            .owners
+            .iter()
+            .map(|(&owner, grant)| (owner, grant.is_some()));
         let waiting = self.unlocking.iter().map(|&owner| (owner, true));
         let sent = self.requests.values().filter_map(|r| match r.op {
             FsOp::Unlock { ino, owner, .. } => Some(((ino, owner), false)),
@@ -207,7 +215,8 @@ impl Protocol {
 
     pub fn request(&mut self, op: FsOp, data: Vec<u8>, channel: ChannelKind) -> Pending {
         self.last_id += 1;
-        let (id, (caller, reply)) = (ReqId(self.last_id), sync_channel(1));
+        let id = ReqId(self.last_id);
+        let (caller, reply) = sync_channel(1);
         if let FsOp::Lock { ino, owner, .. } = op {
             self.owners.entry((ino, owner)).or_default();
         }
@@ -268,7 +277,8 @@ impl Protocol {
 
     fn send_release(&mut self, ino: InodeNo) {
         self.last_id += 1;
-        let (id, op) = (ReqId(self.last_id), FsOp::Release { ino });
+        let id = ReqId(self.last_id);
+        let op = FsOp::Release { ino };
         self.notify(FusedToRaftd::Req {
             id,
             cred: self.cred(),
@@ -293,7 +303,8 @@ impl Protocol {
     }
 
     fn send_unlock(&mut self, ino: InodeNo, owner: u64) -> ReqId {
-        let (range, awaited) = (LockRange::ALL, chance(0.5));
+        let range = LockRange::ALL;
+        let awaited = chance(0.5);
         let op = FsOp::Unlock {
             ino,
             owner,
@@ -331,7 +342,11 @@ impl Protocol {
         }
         for drain in take(&mut self.drains) {
             let number = drain.number;
-            if (drain.changes.iter()).any(|id| self.requests.contains_key(id)) {
+            if drain
+                .changes
+                .iter()
+                .any(|id| self.requests.contains_key(id))
+            {
                 self.drains.push(drain);
             } else {
                 self.lost.retain(|owner| !drain.lost.contains(owner));

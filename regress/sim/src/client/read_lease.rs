@@ -61,7 +61,8 @@ impl OpenCache {
     }
 
     pub fn open(&self, ino: InodeNo, now: Duration) -> Option<Attr> {
-        let ((until, except, pipe), (attr, index)) = (self.lease.as_ref()?, self.opened.get(&ino)?);
+        let (until, except, pipe) = self.lease.as_ref()?;
+        let (attr, index) = self.opened.get(&ino)?;
         let changed = self.changed.get(&ino).copied().unwrap_or(0);
         let is_current = *index >= changed.max(self.all_changed) && attr.nlink > 0;
         let is_covered = !except.iter().any(|range| range.contains(&ino.0));

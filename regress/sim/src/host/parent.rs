@@ -241,7 +241,8 @@ fn raftd_main(host: usize, fd: OwnedFd, dir: &Path) {
 }
 
 pub fn start(host: &Arc<Host>) {
-    let (host, id) = (host.clone(), kernel::stamp());
+    let host = host.clone();
+    let id = kernel::stamp();
     host.state().parent = Some(Parent::new(id, host.conf()));
     let builder = thread::Builder::new().name(format!("h{} dfsd", host.index));
     let run = move || while supervise(&host, id).is_some() {};
@@ -278,7 +279,8 @@ fn supervise(host: &Host, id: u64) -> Option<()> {
     let pause = update(host, id, |state| {
         let parent = state.parent.as_mut()?;
         parent.was_ready |= !is_at_startup;
-        (parent.raftd, parent.is_ready) = (None, false);
+        parent.raftd = None;
+        parent.is_ready = false;
         match death {
             // The exit status is not available here.
             Death::Exited(line) if parent.was_ready && line.contains(": disk full: No space") => {

@@ -80,7 +80,9 @@ pub fn step_wall(host: usize, millis: i64) {
 pub fn set_drift(host: usize, ppm: i64) {
     with(|k| {
         let clock = &mut k.clocks[host];
-        (clock.base, clock.since, clock.drift) = (clock.boottime(), now(), ppm);
+        clock.base = clock.boottime();
+        clock.since = now();
+        clock.drift = ppm;
     });
 }
 

@@ -118,7 +118,8 @@ impl Disk {
     }
 
     fn add_file(&mut self, path: &Path, durable: Vec<u8>, blocks: Blocks) -> Ino {
-        let (ino, cache) = (ino_of(path).expect("stat"), File::open(path).expect("open"));
+        let ino = ino_of(path).expect("stat");
+        let cache = File::open(path).expect("open");
         let contents = Contents {
             durable,
             ..Contents::default()
@@ -238,7 +239,8 @@ impl Kernel {
     }
 
     fn record_names(&mut self, operation: Operation) {
-        let (((dir, _), _), at) = (&operation[0], stamp());
+        let ((dir, _), _) = &operation[0];
+        let at = stamp();
         let dir = *dir;
         self.disk().names.unsynced.push((at, operation));
         // FFS writes directories synchronously.
@@ -314,7 +316,8 @@ impl Kernel {
 
     /// Makes a call by descriptor, except for its sync.
     fn access(&mut self, ino: Ino, call: FileCall<'_>, real: Real<'_>) -> Outcome {
-        let (is_openbsd, disk) = (self.is_openbsd, self.disk());
+        let is_openbsd = self.is_openbsd;
+        let disk = self.disk();
         match call {
             FileCall::Read(_) => disk.check(Io::Read).and_then(|_| real()),
             FileCall::Write(_, at, len) => {
@@ -367,7 +370,8 @@ fn sync(ino: Ino) -> Outcome {
 
 /// Holds up a call on a backing file, for as long as that is slow.
 fn delay_if_slow(data_dir: u8) {
-    let (began, percent) = (crate::time::now(), random::range(50..=150) as u32);
+    let began = crate::time::now();
+    let percent = random::range(50..=150) as u32;
     while let Some((FileSet(files), delay)) = with(|k| k.disk().slow_files) {
         let left = (began + delay * percent / 100).saturating_sub(crate::time::now());
         if files >> (data_dir % 64) & 1 == 0 || left.is_zero() {
@@ -529,7 +533,8 @@ fn is_lmdb_layout(file: &[u8], at: usize) -> bool {
     const PAGE_HEADER: usize = 16;
     const NODE_HEADER: usize = 8;
     const OFFSETS_END: usize = 12;
-    let (page, at) = (&file[at - at % BLOCK..], at % BLOCK);
+    let page = &file[at - at % BLOCK..];
+    let at = at % BLOCK;
     let word = |i: usize| {
         page.get(i..i + 2)
             .map_or(0, |w| usize::from(u16::from_ne_bytes([w[0], w[1]])))
@@ -575,7 +580,8 @@ pub fn flip_bit(host: usize, area: Area) -> bool {
 
 /// Makes the present contents of a file durable, including what the harness has written to it.
 pub fn persist(host: usize, path: &Path) {
-    let (ino, durable) = (ino_of(path).expect("stat"), fs::read(path).expect("read"));
+    let ino = ino_of(path).expect("stat");
+    let durable = fs::read(path).expect("read");
     with(|k| {
         k.disks[host].file(ino).contents = Contents {
             durable,

@@ -66,7 +66,8 @@ impl Contents {
     }
 
     pub fn after_power_loss(&self, has_garbage: bool) -> Vec<u8> {
-        let (mut disk, mut cache) = (self.durable.clone(), self.durable.clone());
+        let mut disk = self.durable.clone();
+        let mut cache = self.durable.clone();
         let survival = *random::pick(&[0.0, 0.0, 0.5, 0.9, 1.0]);
         let resized = random::index(self.unsynced.len() + 1);
         for (i, (_, change)) in self.unsynced.iter().enumerate() {
@@ -112,7 +113,8 @@ impl Namespace {
     /// Makes the operations in `dir` up to `stamp` durable.  A rename brings with it the earlier
     /// operations in its other directory.
     pub fn sync(&mut self, dir: Ino, stamp: u64) {
-        let (mut dirs, mut synced) = (BTreeSet::from([dir]), Vec::new());
+        let mut dirs = BTreeSet::from([dir]);
+        let mut synced = Vec::new();
         for i in (0..self.unsynced.len()).rev() {
             let (at, operation) = &self.unsynced[i];
             if *at <= stamp && operation.iter().any(|(name, _)| dirs.contains(&name.0)) {

@@ -38,9 +38,10 @@ impl NewInodes {
 
     /// Returns the inodes that fsck(8) discards after a power loss.
     pub fn lose_power(&mut self) -> Vec<Ino> {
-        let loss = match self.is_blocked {
-            true => *random::pick(&[0.5, 1.0]),
-            false => *random::pick(&[0.0, 0.5, 1.0]),
+        let loss = if self.is_blocked {
+            *random::pick(&[0.5, 1.0])
+        } else {
+            *random::pick(&[0.0, 0.5, 1.0])
         };
         let all = self.unregistered.drain(..).map(|(_, ino)| ino);
         let lost: Vec<_> = all.filter(|_| random::chance(loss)).collect();
@@ -51,7 +52,8 @@ impl NewInodes {
 
 /// sync(2), as called by raftd's child.
 pub fn sync() {
-    let (host, began) = (with(|k| k.me().host), stamp());
+    let host = with(|k| k.me().host);
+    let began = stamp();
     sched::sleep(Duration::from_micros(random::log_uniform(100, 50_000)));
     while with(|k| k.inodes[host].is_blocked) {
         sched::wait(&[Channel::SyncUnblocked(host)], Timeout::Never);

@@ -124,10 +124,13 @@ fn dispatch(thread: ThreadId, call: Call<'_, '_>, real: Real<'_>) -> Outcome {
             process::log(String::from_utf8_lossy(bytes).trim_end());
             Ok(bytes.len())
         }
-        Call::Close(fd) => match with(|k| k.close(fd)) {
-            true => Ok(0),
-            false => real(),
-        },
+        Call::Close(fd) => {
+            if with(|k| k.close(fd)) {
+                Ok(0)
+            } else {
+                real()
+            }
+        }
         Call::Dup(fd) => Ok(with(|k| k.duplicate(fd, k.me().pid)) as usize),
         Call::Socket(call) => socket::dispatch(call),
         Call::File(call) => disk::dispatch(call, real),

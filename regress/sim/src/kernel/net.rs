@@ -132,7 +132,8 @@ impl Kernel {
                 self.enqueue(id, Segment::Data(head, None));
             }
         }
-        let (from, to) = (self.sockets[id].host, self.route(id).to);
+        let from = self.sockets[id].host;
+        let to = self.route(id).to;
         let latency = self.net.latencies[from][to].unwrap_or(DEFAULT_LATENCY);
         let at = now() + latency * random::range(80..=120) as u32 / 100;
         self.route(id).in_flight.push_back((at, segment));
@@ -147,12 +148,14 @@ impl Kernel {
 
     /// Delivers the segments that are due, if the link allows.
     pub(super) fn transmit(&mut self, id: SocketId) {
-        let (from, to) = (self.sockets[id].host, self.route(id).to);
+        let from = self.sockets[id].host;
+        let to = self.route(id).to;
         let is_down =
             |host: usize| self.net.is_off[host] || self.clocks[host].suspended_until > now();
-        let link = match is_down(from) || is_down(to) || self.route(id).is_blackholed {
-            true => Link::Cut,
-            false => self.net.links[from][to],
+        let link = if is_down(from) || is_down(to) || self.route(id).is_blackholed {
+            Link::Cut
+        } else {
+            self.net.links[from][to]
         };
         self.route(id).has_timer = false;
         loop {

@@ -40,7 +40,8 @@ impl Kernel {
     }
 
     pub(super) fn watch(&mut self, epoll: RawFd, fd: RawFd, token: Option<u64>) {
-        let (epoll, id) = (self.socket_of(epoll), self.socket_of(fd));
+        let epoll = self.socket_of(epoll);
+        let id = self.socket_of(fd);
         let watches = &mut self.sockets[id].watches;
         watches.retain(|watch| (watch.epoll, watch.fd) != (epoll, fd));
         if let Some(token) = token {
@@ -52,7 +53,8 @@ impl Kernel {
     fn take_events(&mut self, epoll: SocketId) -> Vec<(u64, u32)> {
         let mut ready = Vec::new();
         while let Some(id) = self.sockets[epoll].pending.pop_front() {
-            let (events, watches) = (self.sockets[id].events(), self.sockets[id].watches.iter());
+            let events = self.sockets[id].events();
+            let watches = self.sockets[id].watches.iter();
             let watches = watches.filter(|watch| watch.epoll == epoll && events != 0);
             ready.extend(watches.map(|watch| (watch.token, events)));
         }
@@ -61,7 +63,8 @@ impl Kernel {
 }
 
 pub fn epoll_wait(epoll: RawFd, max: usize, timeout: Timeout) -> Vec<(u64, u32)> {
-    let (epoll, timeout) = (with(|k| k.socket_of(epoll)), sched::absolute(timeout));
+    let epoll = with(|k| k.socket_of(epoll));
+    let timeout = sched::absolute(timeout);
     loop {
         let ready = with(|k| k.take_events(epoll));
         assert!(ready.len() <= max, "too many events");

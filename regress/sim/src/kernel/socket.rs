@@ -108,7 +108,8 @@ impl Kernel {
     }
 
     fn pair(&mut self, a: SocketId, b: SocketId) {
-        (self.sockets[a].peer, self.sockets[b].peer) = (Some(b), Some(a));
+        self.sockets[a].peer = Some(b);
+        self.sockets[b].peer = Some(a);
     }
 
     fn emit(&mut self, from: SocketId, segment: Segment) {
@@ -152,7 +153,9 @@ impl Kernel {
             State::Connected => libc::ECONNRESET,
             _ => return,
         };
-        (socket.state, socket.is_at_end, socket.has_sent_fin) = (State::Reset, true, true);
+        socket.state = State::Reset;
+        socket.is_at_end = true;
+        socket.has_sent_fin = true;
         socket.route.iter_mut().for_each(Route::discard);
         self.notify(id);
     }
@@ -160,7 +163,8 @@ impl Kernel {
     pub(super) fn close_socket(&mut self, id: SocketId) {
         let socket = &mut self.sockets[id];
         let was = std::mem::replace(&mut socket.state, State::Closed);
-        let (received, pending) = (socket.received.split_off(0), socket.pending.split_off(0));
+        let received = socket.received.split_off(0);
+        let pending = socket.pending.split_off(0);
         let is_orderly = was == State::Connected
             && socket.route.is_some()
             && !socket.resets_on_close
@@ -182,7 +186,8 @@ impl Kernel {
     }
 
     fn connect(&mut self, id: SocketId, addr: &[u8]) -> Outcome {
-        let (here, there) = (self.sockets[id].host, net::host_of(addr));
+        let here = self.sockets[id].host;
+        let there = net::host_of(addr);
         let server = self.add_socket(there.unwrap_or(here), State::Idle, true);
         self.pair(id, server);
         if let Some(there) = there {
@@ -256,15 +261,18 @@ impl Kernel {
                 error => Err(error),
             };
         }
-        let (mut total, mut filled) = (0, 0);
+        let mut total = 0;
+        let mut filled = 0;
         while let (Some((bytes, fd)), Some(part)) = (socket.received.front_mut(), to.first_mut()) {
             let len = bytes.len().min(part.len() - filled);
             part[filled..][..len].copy_from_slice(&bytes[..len]);
             bytes.drain(..len);
-            (total, filled) = (total + len, filled + len);
+            total = total + len;
+            filled = filled + len;
             *passed = passed.or(fd.take_if(|_| len > 0));
             if !bytes.is_empty() {
-                (to, filled) = (&mut to[1..], 0);
+                to = &mut to[1..];
+                filled = 0;
             } else if socket.received.pop_front().is_some() && passed.is_some() {
                 break;
             }

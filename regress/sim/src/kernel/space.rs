@@ -96,7 +96,8 @@ impl Allocator {
 
     /// Allocates all blocks that overlap `bytes`, or none.
     pub fn allocate(&mut self, ino: Ino, bytes: Range<usize>) -> Outcome {
-        let (free, range) = (self.free(), bytes.start / BLOCK..bytes.end.div_ceil(BLOCK));
+        let free = self.free();
+        let range = bytes.start / BLOCK..bytes.end.div_ceil(BLOCK);
         let Some(blocks) = self.inodes.get_mut(&ino).filter(|_| !bytes.is_empty()) else {
             return Ok(0);
         };
@@ -113,7 +114,8 @@ impl Allocator {
     /// Frees the blocks that lie within `bytes`.
     pub fn deallocate(&mut self, ino: Ino, bytes: Range<usize>) {
         if let Some(blocks) = self.inodes.get_mut(&ino) {
-            let (before, range) = (blocks.len(), bytes.start.div_ceil(BLOCK)..bytes.end / BLOCK);
+            let before = blocks.len();
+            let range = bytes.start.div_ceil(BLOCK)..bytes.end / BLOCK;
             blocks.retain(|block| !range.contains(block));
             let freed = ((before - blocks.len()) * BLOCK) as u64;
             self.used_bytes -= freed;
@@ -124,8 +126,11 @@ impl Allocator {
     /// Whether a small disk has reused freed space.  The caller must then make all removals and
     /// truncations durable, or a power loss could leave more in use than there ever was.
     pub fn take_reuse(&mut self) -> bool {
-        let (bytes, inodes, peak) = (self.used_bytes, self.inodes.len() as u64, &mut self.peak);
-        (peak.bytes, peak.inodes) = (peak.bytes.max(bytes), peak.inodes.max(inodes));
+        let bytes = self.used_bytes;
+        let inodes = self.inodes.len() as u64;
+        let peak = &mut self.peak;
+        peak.bytes = peak.bytes.max(bytes);
+        peak.inodes = peak.inodes.max(inodes);
         let is_reused =
             bytes + self.freed.bytes > peak.bytes || inodes + self.freed.inodes > peak.inodes;
         if is_reused {

@@ -185,7 +185,10 @@ impl Cluster {
             trace!("status: host {host}: free: {:?}", disk::free(host));
             trace!("status: host {host}: blocks: {:?}", disk::usage(host, ""));
             for peer in node.peers().unwrap_or_default() {
-                let (id, role, state, member) = (peer.id, peer.role, peer.state, peer.member);
+                let id = peer.id;
+                let role = peer.role;
+                let state = peer.state;
+                let member = peer.member;
                 trace!("status: host {host}: node {id}: {role}, {state}, {member:?}");
             }
         }

@@ -61,7 +61,8 @@ impl Cluster {
     }
 
     fn compare_members(&self) -> Attempt {
-        let (peers, nodes) = (self.current_leader()?.peers()?, self.nodes());
+        let peers = self.current_leader()?.peers()?;
+        let nodes = self.nodes();
         if peers.len() != nodes.len() {
             return Err(format!(
                 "{} members instead of {}",
@@ -137,7 +138,8 @@ fn explanation(state: State, fatal: &Fatal) -> Option<&'static str> {
 
 /// Ok if `node` is current and has no alarm.  Clears the alarms that last until a reload.
 fn check_alarms(node: &Node) -> Attempt {
-    let (summary, host) = (node.summary()?, node.index());
+    let summary = node.summary()?;
+    let host = node.index();
     // A file system that the workload has left full must announce the drop of snapshots.
     // The rule counts metadata as space, unlike the total of df(1).
     let is_short = || {

@@ -81,9 +81,10 @@ impl Layout {
         }
         let voters = size - others.len();
         // A static cluster of one node cannot grow.
-        let founded = match chance(0.6) && (voters > 1 || size == 1) {
-            true => Layout::static_peers(voters),
-            false => Layout::tokens(voters),
+        let founded = if chance(0.6) && (voters > 1 || size == 1) {
+            Layout::static_peers(voters)
+        } else {
+            Layout::tokens(voters)
         };
         // With a short lease, more faults outlast it.
         let lease = *pick(&[LOCK_LEASE_MIN, LOCK_LEASE_MIN, DEFAULTS.lock_lease]);
@@ -110,7 +111,9 @@ impl Cluster {
         });
         scope(|threads| {
             for role in layout.joining {
-                let (cluster, node, issuer) = (&cluster, cluster.add_host(role), pick(&founders));
+                let node = cluster.add_host(role);
+                let issuer = pick(&founders);
+                let cluster = &cluster;
                 threads.spawn(move || cluster.join(&node, role, issuer));
             }
         });

@@ -92,7 +92,9 @@ impl Cluster {
     }
 
     fn expect_service(&self, node: &Node, group: &[Arc<Node>]) {
-        let (start, host, mut bound) = (now(), node.index(), BOUND);
+        let start = now();
+        let host = node.index();
+        let mut bound = BOUND;
         while let Err(cause) = self.workload.probe(&node.host, PROBE_LIMIT) {
             self.check_fatals();
             if let Some(reason) = self.exemption(node, group) {
@@ -106,7 +108,10 @@ impl Cluster {
                 bound = CONVERGENCE_BOUND;
             }
             // A witness keeps a full log for a minute (dfs(7)).
-            if (group.iter()).any(|node| node.is_witness && node.has_full_log()) {
+            if group
+                .iter()
+                .any(|node| node.is_witness && node.has_full_log())
+            {
                 count("space: full log of a witness");
                 bound = CONVERGENCE_BOUND;
             }

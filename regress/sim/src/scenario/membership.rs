@@ -58,9 +58,10 @@ impl Cluster {
         leader.commit()?;
         sleep(ms(250));
         leader.commit()?;
-        match leader.summary()?.term == term {
-            true => check(&leader.peers()?),
-            false => Err("the leader has changed".into()),
+        if leader.summary()?.term == term {
+            check(&leader.peers()?)
+        } else {
+            Err("the leader has changed".into())
         }
     }
 
@@ -74,7 +75,9 @@ impl Cluster {
             return Err(format!("node {id}: not current"));
         }
         let mut state = node.edit();
-        (state.id, state.phase, state.is_damaged) = (id, Phase::Member, false);
+        state.id = id;
+        state.phase = Phase::Member;
+        state.is_damaged = false;
         state.votes = (!state.has_pending_role).then_some(role != Learner);
         Ok(())
     }
@@ -149,15 +152,17 @@ impl Cluster {
     /// Removes a node that is dead or only unreachable, and then lets it return.  It often holds
     /// the lock, which another node then waits for.
     pub fn remove(&self, node: &Node) {
-        let (id, host) = (node.state().id, node.index());
+        let id = node.state().id;
+        let host = node.index();
         if let Some(waiter) = self.any_member().ok().filter(|_| chance(0.6)) {
             self.workload.hold_lock(&node.host, secs(8));
             sleep(ms(100));
             self.workload.hold_lock(&waiter.host, secs(1));
         }
-        let absence = self.inject(match chance(0.5) {
-            true => Fault::Down(host, Outage::PowerLoss),
-            false => Fault::Cut(around(host)),
+        let absence = self.inject(if chance(0.5) {
+            Fault::Down(host, Outage::PowerLoss)
+        } else {
+            Fault::Cut(around(host))
         });
         self.retry("remove", || {
             or_done(
@@ -191,7 +196,8 @@ impl Cluster {
 
     /// Gives `node` a port on which nothing listens, and then corrects that.
     pub fn change_address(&self, node: &Node) {
-        let (id, right) = (node.state().id, node.host.addr());
+        let id = node.state().id;
+        let right = node.host.addr();
         let set = |addr| {
             self.any_member()?
                 .command(CtlReq::SetAddress { node: id, addr })

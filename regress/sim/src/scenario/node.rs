@@ -77,7 +77,8 @@ pub struct State {
 
 impl Node {
     pub fn new(index: usize, is_witness: bool) -> Arc<Node> {
-        let (host, state) = (Host::new(index), Mutex::default());
+        let host = Host::new(index);
+        let state = Mutex::default();
         Arc::new(Node {
             host,
             is_witness,
@@ -99,9 +100,10 @@ impl Node {
             disk::set_latency_min(self.index(), millis(3, 30));
         }
         // A witness refuses to join with the default limit on such a disk.
-        let limit = match self.is_witness || chance(0.3) {
-            true => scaled(256 << 20),
-            false => 0,
+        let limit = if self.is_witness || chance(0.3) {
+            scaled(256 << 20)
+        } else {
+            0
         };
         self.host.edit_conf(|conf| conf.log_limit = limit);
     }

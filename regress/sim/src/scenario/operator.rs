@@ -71,8 +71,10 @@ pub struct Operator {
 
 impl Operator {
     pub fn start(cluster: &Arc<Cluster>) -> Operator {
-        let (cluster, (running, stopped)) = (cluster.clone(), channel());
-        let (commands, changes) = (subset(COMMANDS, 0.4), subset(CHANGES, 0.4));
+        let cluster = cluster.clone();
+        let (running, stopped) = channel();
+        let commands = subset(COMMANDS, 0.4);
+        let changes = subset(CHANGES, 0.4);
         let mut changes_left = *pick(&[0, 0, 1, 2, 4]);
         let gap_max = *pick(&[2000, 5000, 15_000]);
         let thread = spawn(move || {
@@ -81,7 +83,8 @@ impl Operator {
                 while stopped.recv_timeout(millis(100, gap_max)) == Err(RecvTimeoutError::Timeout) {
                     let _plan = cluster.plan();
                     if changes_left == 0 || chance(0.5) {
-                        let (command, node) = (*pick(&commands), pick(&cluster.nodes()).clone());
+                        let command = *pick(&commands);
+                        let node = pick(&cluster.nodes()).clone();
                         threads.spawn(move || command(cluster, &node));
                     } else if let Some(procedure) = Procedure::reserve(cluster, *pick(&changes)) {
                         changes_left -= 1;
@@ -163,7 +166,9 @@ impl Procedure {
     }
 
     fn run(self, cluster: &Cluster) {
-        let (change, node, role) = (self.change, &self.node, self.role);
+        let change = self.change;
+        let node = &self.node;
+        let role = self.role;
         let helper = || self.helper.as_ref().expect("reserved with a helper");
         trace!("operator: {change:?}: host {}, {role}", node.index());
         cluster.workload.burst();
@@ -184,10 +189,12 @@ impl Procedure {
 }
 
 fn known_role(node: &Node) -> Option<MemberRole> {
-    Some(match node.state().votes? {
-        true if node.is_witness => Witness,
-        true => Voter,
-        false => Learner,
+    Some(if !node.state().votes? {
+        Learner
+    } else if node.is_witness {
+        Witness
+    } else {
+        Voter
     })
 }
 
@@ -266,15 +273,17 @@ fn quota(cluster: &Cluster, node: &Node) -> Attempt {
     if has_small_disks() && chance(0.5) {
         return space::set_limit(node);
     }
-    let (bytes, inodes) = (Some(1 << range(34..=40)), Some(1 << range(20..=30)));
+    let bytes = Some(1 << range(34..=40));
+    let inodes = Some(1 << range(20..=30));
     let path = (*pick(&["/", "/files", "/names", "/fill"])).into();
-    let req = match chance(0.7) {
-        true => CtlReq::SetQuota {
+    let req = if chance(0.7) {
+        CtlReq::SetQuota {
             path,
             bytes,
             inodes,
-        },
-        false => CtlReq::DropQuota(path),
+        }
+    } else {
+        CtlReq::DropQuota(path)
     };
     node.command(req).map(drop)
 }

@@ -84,9 +84,10 @@ pub fn run(cluster: &Arc<Cluster>) {
     let mut schedule = Schedule::new(cluster);
     cluster.work(millis(50, 1500));
     for _ in 0..rounds {
-        let host = match chance(leader_bias) {
-            true => schedule.leader(),
-            false => *pick(&cluster.hosts()),
+        let host = if chance(leader_bias) {
+            schedule.leader()
+        } else {
+            *pick(&cluster.hosts())
         };
         // Some faults must meet an idle cluster.
         if chance(0.85) {
@@ -200,7 +201,8 @@ impl Schedule {
 
     fn power_loss(&mut self, host: usize) {
         let others = self.others(host);
-        let (all, half) = (others.len(), others.len().div_ceil(2));
+        let all = others.len();
+        let half = others.len().div_ceil(2);
         let (extent, more) = *pick(&[("one node", 0), ("a majority", half), ("all nodes", all)]);
         count(&format!("fault: power loss of {extent}"));
         self.aim_at_sync(host);
@@ -226,7 +228,8 @@ impl Schedule {
     fn shape(&self, host: usize) -> Option<(&'static str, Links)> {
         let others = self.others(host);
         let (near, far) = others.split_at(choose(0..others.len())?);
-        let (near, all) = ([&[host], near].concat(), self.cluster.hosts());
+        let near = [&[host], near].concat();
+        let all = self.cluster.hosts();
         Some(match below(8) {
             0 => ("split", between(&near, far)),
             1 | 2 if far.len() > 1 => ("bridge", between(&near, &far[1..])),
@@ -348,9 +351,10 @@ impl Schedule {
     }
 
     fn clock(&mut self, host: usize) {
-        self.begin(match chance(0.5) {
-            true => Fault::ClockJump(host, signed(1 << range(6..=30))),
-            false => Fault::ClockDrift(host, signed(range(100..=DRIFT_MAX_PPM))),
+        self.begin(if chance(0.5) {
+            Fault::ClockJump(host, signed(1 << range(6..=30)))
+        } else {
+            Fault::ClockDrift(host, signed(range(100..=DRIFT_MAX_PPM)))
         });
     }
 
@@ -413,7 +417,8 @@ impl Schedule {
     /// Suspends the leader while a successor commits, and reads on it as it wakes.
     fn suspended_leader(&mut self, _: usize) {
         count("fault: reads on a leader that wakes");
-        let (leader, length) = (self.leader(), millis(1500, 4000));
+        let leader = self.leader();
+        let length = millis(1500, 4000);
         self.cluster.inject(Fault::Suspend(leader, length));
         // The network of a machine often returns after its programs.
         if chance(0.7) {
@@ -432,7 +437,8 @@ impl Schedule {
             return;
         };
         count("fault: cut during name changes");
-        let (cluster, workload) = (self.cluster.clone(), self.cluster.workload.clone());
+        let cluster = self.cluster.clone();
+        let workload = self.cluster.workload.clone();
         workload.cycle_lock_file(&cluster.node(host).host, 10);
         self.wait(millis(150, 300));
         let cut = cluster.inject(Fault::Cut(around(host)));

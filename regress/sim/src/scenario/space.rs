@@ -64,7 +64,8 @@ impl Cluster {
     /// Fails the seed if apply has stopped on a sound disk that has always counted for the capacity.
     /// The file system may outgrow a disk that does not count, which must then be enlarged.
     pub fn check_apply(&self, node: &Node) {
-        let (host, state) = (node.index(), node.state());
+        let host = node.index();
+        let state = node.state();
         let was_evicted = coverage::evicted_since(Duration::ZERO).contains(&state.id);
         let was_uncounted = was_evicted || state.had_full_disk || state.had_damage;
         if was_uncounted && coverage::has_lacked_space(host) {
@@ -98,7 +99,8 @@ impl Cluster {
 
 /// Ok if only the root directory is charged, and the disk has no backing or checksum file.
 fn check_empty(node: &Node) -> Attempt {
-    let (host, store) = (node.index(), digests::store(node.index()));
+    let host = node.index();
+    let store = digests::store(node.index());
     if !node.host.is_ready() {
         return Err(format!("host {host}: not running"));
     }

@@ -105,7 +105,8 @@ impl Workload {
     /// their names and modes.  Call it on the host of `mount`.
     pub fn read_cached(&self, mount: &Arc<Client>) -> Result<bool> {
         sleep(Duration::from_millis(range(10..=50)));
-        let (caller, dirs) = (Caller::new(self, mount), &self.layout().cached);
+        let caller = Caller::new(self, mount);
+        let dirs = &self.layout().cached;
         let mut keys = Vec::new();
         for dir in dirs {
             keys.extend([Key::Mode(dir.ino), file_in(dir)]);
@@ -122,11 +123,13 @@ impl Workload {
 
     /// Changes one of the paths.  Call it on the host of `mount`.
     pub fn change_cached(&self, mount: &Arc<Client>, change: CacheChange) -> Result {
-        let (caller, dirs) = (Caller::new(self, mount), &self.layout().cached);
+        let caller = Caller::new(self, mount);
+        let dirs = &self.layout().cached;
         for dir in dirs {
             caller.resolve(&dir.path, dir.ino)?;
         }
-        let ([first, second], dir) = (dirs, pick(dirs));
+        let [first, second] = dirs;
+        let dir = pick(dirs);
         match change {
             CacheChange::Replace => caller.replace_file(pick(dirs), dir),
             CacheChange::Transaction => self.dfsctl(&mount.host, |caller| caller.put_file(dir)),
@@ -218,7 +221,8 @@ impl Caller<'_> {
 
     /// Executes and records `op`, which sets `key`, to `value` if known, and removes `removed`.
     fn change_key(&self, op: FsOp, key: Key, value: Option<u64>, removed: Option<Key>) -> Result {
-        let (client, start) = (&self.client.name, now());
+        let client = &self.client.name;
+        let start = now();
         trace!("cache: {client}: {key}: changing to {value:?}");
         let mut effects = vec![(&key, value, false)];
         effects.extend(removed.iter().map(|key| (key, None, true)));
@@ -233,7 +237,8 @@ impl Caller<'_> {
             result => result.map(drop),
         };
         trace!("cache: {client}: {key}: change to {value:?}: {result:?}");
-        let (end, mut caches) = (now(), self.workload.caches());
+        let end = now();
+        let mut caches = self.workload.caches();
         for (key, value, _) in effects {
             match result {
                 Ok(()) => caches.register(key).acknowledge(start, end, value),
@@ -264,14 +269,12 @@ impl Caller<'_> {
             ..Access::default()
         };
         let staged = Version::of(&attr);
-        let (conditions, steps) = (
-            Vec::new(),
-            vec![Step::Put {
-                path,
-                staged,
-                access,
-            }],
-        );
+        let conditions = Vec::new();
+        let steps = vec![Step::Put {
+            path,
+            staged,
+            access,
+        }];
         let op = FsOp::Transaction(Transaction { conditions, steps });
         self.change_key(op, file_in(dir), Some(attr.ino.0), None)
     }

@@ -60,7 +60,8 @@ pub fn attr_of(reply: FsRep) -> Attr {
 /// A truncation, or without a size only a change of the modification time.
 pub fn setattr(ino: InodeNo, size: Option<u64>) -> FsOp {
     let mut set = SetAttr::default();
-    (set.size, set.mtime) = (size, Some(SetTime::Now));
+    set.size = size;
+    set.mtime = Some(SetTime::Now);
     FsOp::Setattr {
         ino,
         set,
@@ -129,7 +130,9 @@ impl<'a> Caller<'a> {
     /// Like `classify`, for a change, which a node refuses if it has lost a lock to a rival.
     pub fn classify_change(&self, error: Error, op: &impl Debug) -> Error {
         let is_fenced = error == Error::Fs(FsError::Io)
-            && (self.workload).has_lost_to_rival(self.client.host.index, self.since);
+            && self
+                .workload
+                .has_lost_to_rival(self.client.host.index, self.since);
         if is_fenced && !self.may_fail_partly() {
             count("client: change refused after a loss to a rival");
             return Error::NotExecuted;

@@ -95,7 +95,9 @@ fn has_lost_session(file: &Handle) -> bool {
 
 impl Caller<'_> {
     pub fn open(&self, ino: InodeNo) -> Result<Handle> {
-        let (start, write, looked_up) = (now(), false, LookedUp::Unpinned);
+        let start = now();
+        let write = false;
+        let looked_up = LookedUp::Unpinned;
         self.call(FsOp::Open {
             ino,
             write,
@@ -110,15 +112,17 @@ impl Caller<'_> {
             count("op: open under a read lease");
             return Ok(attr);
         }
-        let (write, looked_up) = (false, LookedUp::Unpinned);
-        let reply = match self.client.conf.strict {
-            true => self.call(FsOp::Getattr { ino }),
-            false => (self.call(FsOp::Open {
+        let write = false;
+        let looked_up = LookedUp::Unpinned;
+        let reply = if self.client.conf.strict {
+            self.call(FsOp::Getattr { ino })
+        } else {
+            self.call(FsOp::Open {
                 ino,
                 write,
                 looked_up,
-            }))
-            .inspect(|_| self.client.release(ino)),
+            })
+            .inspect(|_| self.client.release(ino))
         };
         reply.map(attr_of)
     }
@@ -129,7 +133,9 @@ impl Caller<'_> {
             Error::Fs(FsError::Stale) if self.is_ahead || self.client.is_unmounted() => {}
             Error::Fs(FsError::Stale) => {
                 if !has_lost_session(file) {
-                    let (name, ino, since) = (&self.client.name, file.ino, file.opened);
+                    let name = &self.client.name;
+                    let ino = file.ino;
+                    let since = file.opened;
                     fail!("open file freed: {name}: inode {ino}: open since {since}: {op:?}");
                 }
                 count("client: open file freed with its session");
@@ -143,7 +149,8 @@ impl Caller<'_> {
     }
 
     pub fn stat(&mut self, file: &Handle) -> Result<Attr> {
-        let (start, attr) = (now(), self.current_attr(file.ino));
+        let start = now();
+        let attr = self.current_attr(file.ino);
         let attr = attr.map_err(|e| self.file_error(file, e, &"stat"))?;
         let event = self.event(start, true, FileOp::Size(attr.size));
         self.history.files.push(object(file.ino), event);
@@ -155,7 +162,8 @@ impl Caller<'_> {
     pub fn read_data(&self, ino: InodeNo) -> Result<File> {
         let mut bytes = Vec::new();
         loop {
-            let (offset, size) = (bytes.len() as u64, IO_MAX as u32);
+            let offset = bytes.len() as u64;
+            let size = IO_MAX as u32;
             let (_, data) = self.call_for_data(FsOp::Read { ino, offset, size })?;
             bytes.extend(&data);
             if data.len() < IO_MAX {
@@ -167,7 +175,9 @@ impl Caller<'_> {
     /// Reads the entire file.  A read during a write may be torn, so, as in dfsctl get, the data
     /// count only if the file version is the same before and after.
     pub fn read(&mut self, file: &Handle) -> Result {
-        let (start, ino, before) = (now(), file.ino, self.stat(file)?);
+        let start = now();
+        let ino = file.ino;
+        let before = self.stat(file)?;
         let check = |e| self.file_error(file, e, &"read");
         let data = self.read_data(ino).map_err(check)?;
         let after = attr_of(self.call(FsOp::Getattr { ino }).map_err(check)?);
@@ -184,7 +194,8 @@ impl Caller<'_> {
 
     /// Sends changes without waiting between them, then `flush`, and waits for all replies.
     pub fn change(&mut self, file: &Handle, ops: Vec<FileOp>, flush: Option<FsOp>) -> Result {
-        let (client, ino) = (self.client.clone(), file.ino);
+        let client = self.client.clone();
+        let ino = file.ino;
         let channel = *pick(&[ChannelKind::Control, ChannelKind::Bulk]);
         let sync = flush.is_none() && !self.is_ahead;
         let sent = Vec::from_iter(ops.into_iter().map(|op| {
@@ -199,7 +210,8 @@ impl Caller<'_> {
             (counter, op, now(), client.send(request, data, channel))
         }));
         let flush = flush.map(|op| client.start(op));
-        let (mut previous, mut result) = (None, Ok(()));
+        let mut previous = None;
+        let mut result = Ok(());
         for (counter, mut op, start, pending) in sent {
             let reply = client
                 .wait(pending)
@@ -227,23 +239,26 @@ impl Caller<'_> {
 
     /// Draws the data of a write, which differ from those of the recent ones.
     pub fn draw_run(&self) -> Run {
-        let len = match chance(self.workload.mix.large) {
-            true => *pick(&[
+        let len = if chance(self.workload.mix.large) {
+            *pick(&[
                 BLOCK,
                 2 * BLOCK,
                 range(INLINE_MAX as u64..=WRITE_MAX as u64 - 1),
-            ]),
-            false => range(1..=400),
+            ])
+        } else {
+            range(1..=400)
         };
         let byte = (self.workload.unique() % 255 + 1) as u8;
         Run { byte, len }
     }
 
     fn draw_offset(&self) -> u64 {
-        match chance(self.workload.mix.large) {
-            true if self.workload.mix.sparse && chance(0.1) => EXTENT - below(2 * BLOCK),
-            true => *pick(&[below(5) * BLOCK, below(5 * BLOCK)]),
-            false => *pick(&[0, below(INLINE_MAX as u64)]),
+        if !chance(self.workload.mix.large) {
+            *pick(&[0, below(INLINE_MAX as u64)])
+        } else if self.workload.mix.sparse && chance(0.1) {
+            EXTENT - below(2 * BLOCK)
+        } else {
+            *pick(&[below(5) * BLOCK, below(5 * BLOCK)])
         }
     }
 
@@ -255,9 +270,10 @@ impl Caller<'_> {
         }
         let write = || FileOp::Write(self.draw_run(), self.draw_offset());
         // An fsync would take the error by which the mount reports a loss to filling.rs.
-        let flush = match self.client.conf.ahead || chance(0.5) {
-            true => FsOp::Close { ino },
-            false => FsOp::Fsync { ino },
+        let flush = if self.client.conf.ahead || chance(0.5) {
+            FsOp::Close { ino }
+        } else {
+            FsOp::Fsync { ino }
         };
         let (ops, flush) = match below(8) {
             0 => (vec![FileOp::Truncate(self.draw_offset())], None),
@@ -266,11 +282,13 @@ impl Caller<'_> {
             3 => (vec![write(), write()], Some(flush)),
             // Large writes at the end of the file can bypass the log.
             4 | 5 => {
-                let (end, run) = (self.stat(file)?.size, self.draw_run());
+                let end = self.stat(file)?.size;
+                let run = self.draw_run();
                 let second = FileOp::Write(self.draw_run(), end + run.len);
-                match chance(0.5) {
-                    true => (vec![FileOp::Write(run, end), second], Some(flush)),
-                    false => (vec![FileOp::Append(run, None)], None),
+                if chance(0.5) {
+                    (vec![FileOp::Write(run, end), second], Some(flush))
+                } else {
+                    (vec![FileOp::Append(run, None)], None)
                 }
             }
             _ => (vec![FileOp::Append(self.draw_run(), None)], None),

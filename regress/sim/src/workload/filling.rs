@@ -72,7 +72,8 @@ impl Caller<'_> {
     /// had an occasion to lose changes; raftd may report that late, and repeatedly.
     pub fn fill(&mut self, parent: &Area, may_have_lost: &mut bool) -> Result {
         self.resolve(&parent.path, parent.ino)?;
-        let (host, name) = (self.client.host.clone(), self.workload.unique().to_string());
+        let host = self.client.host.clone();
+        let name = self.workload.unique().to_string();
         let ino = attr_of(self.call(mkdir(parent.ino, name.clone().into()))?).ino;
         let filling = Arc::new(Filling {
             dir: Area::new(format!("{}/{name}", parent.path), ino),
@@ -81,7 +82,8 @@ impl Caller<'_> {
         });
         self.workload.fillings.lock().unwrap().push(filling.clone());
         self.is_ahead = self.client.conf.ahead;
-        let (start, raftd_starts) = (now(), host.raftd_starts());
+        let start = now();
+        let raftd_starts = host.raftd_starts();
         let filled = self.create_files(&filling);
         let synced = self
             .client
@@ -128,8 +130,10 @@ impl Caller<'_> {
 
     fn create_files(&mut self, filling: &Filling) -> Result {
         // Long gaps keep the delegation until a fault comes; short ones leave more uncommitted.
-        let (last, gap) = (WARM_UP + range(4..=16), millis(8, 450));
-        let (mut linked, mut orphan) = (Vec::<(Area, InodeNo)>::new(), None);
+        let last = WARM_UP + range(4..=16);
+        let gap = millis(8, 450);
+        let mut linked = Vec::<(Area, InodeNo)>::new();
+        let mut orphan = None;
         let visit_at = range(WARM_UP + 2..=last);
         let touch_at = chance(0.5).then(|| range(WARM_UP + 2..=visit_at));
         for number in 0..=last {
@@ -152,11 +156,10 @@ impl Caller<'_> {
             if chance(0.6) {
                 self.change(&file, vec![FileOp::Append(self.draw_run(), None)], None)?;
             }
-            match chance(0.2) {
-                true => {
-                    drop(self.execute(&area, DirOp::Rename(NEW, RENAMED, RenameMode::Replace))?)
-                }
-                false => linked.push((area, file.ino)),
+            if chance(0.2) {
+                drop(self.execute(&area, DirOp::Rename(NEW, RENAMED, RenameMode::Replace))?);
+            } else {
+                linked.push((area, file.ino));
             }
             drop(file);
             sleep(gap);

@@ -66,9 +66,10 @@ impl Caller<'_> {
         if chance(0.3) {
             return self.lock_by_dfsctl(wait, time);
         }
-        match chance(0.2) {
-            true => self.lock(LockKind::Shared, wait, time),
-            false => self.lock(LockKind::Exclusive, wait, time),
+        if chance(0.2) {
+            self.lock(LockKind::Shared, wait, time)
+        } else {
+            self.lock(LockKind::Exclusive, wait, time)
         }
     }
 
@@ -79,7 +80,8 @@ impl Caller<'_> {
         time: Duration,
         mut is_valid: impl FnMut() -> Result<bool>,
     ) {
-        let (granted, mut confirmed) = (now(), None);
+        let granted = now();
+        let mut confirmed = None;
         trace!(
             "{}: {} lock granted, token {token:?}",
             self.client.name,
@@ -135,7 +137,8 @@ impl Caller<'_> {
 
     /// Locks through the mount.  A signal interrupts the wait after `wait`.
     pub fn lock(&self, kind: LockKind, wait: Option<Duration>, time: Duration) -> Result {
-        let (client, ino) = (&self.client, self.workload.layout().lock);
+        let client = &self.client;
+        let ino = self.workload.layout().lock;
         self.resolve(PATH, ino)?;
         let owner = self.workload.unique();
         let attempt = self.workload.begin_attempt(client.host.index);
@@ -218,10 +221,8 @@ impl Caller<'_> {
     /// Appends a byte to the locked file, which must have `size`.  Returns the new size, if known.
     fn append_locked(&self, ino: InodeNo, owner: u64, size: u64, is_last: bool) -> Option<u64> {
         let (op, data) = write(ino, Run { byte: 1, len: 1 }, size, true, true);
-        let (name, reply) = (
-            &self.client.name,
-            self.client.write_locked((ino, owner), op, data, is_last),
-        );
+        let name = &self.client.name;
+        let reply = self.client.write_locked((ino, owner), op, data, is_last);
         trace!(
             "{name}: owner {owner}: append at {size}: {:?}",
             reply.as_ref().map(drop)

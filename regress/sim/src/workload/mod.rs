@@ -283,7 +283,9 @@ impl Workload {
             ),
         ];
         for (_, pacer, actions) in groups.into_iter().filter(|(is_used, ..)| *is_used) {
-            let (workload, node, pacer) = (self.clone(), node.clone(), pacer.clone());
+            let workload = self.clone();
+            let node = node.clone();
+            let pacer = pacer.clone();
             let worker = host.spawn("worker", move || {
                 worker::run(&workload, &node, &pacer, &actions)
             });
@@ -327,7 +329,8 @@ impl Workload {
 
     /// Checks that a read and a mutation through this host succeed within `limit`.
     pub fn probe(&self, host: &Arc<Host>, limit: Duration) -> Result<(), String> {
-        let (node, host) = (self.node(host), host.clone());
+        let node = self.node(host);
+        let host = host.clone();
         let prober = host.clone().spawn("probe", move || {
             retry(limit, |left| {
                 let deadline = Instant::now() + left;
@@ -381,7 +384,8 @@ impl Workload {
             .iter()
             .filter_map(|host| self.node(host))
             .try_for_each(|node| {
-                let (workload, host) = (self.clone(), node.host.clone());
+                let workload = self.clone();
+                let host = node.host.clone();
                 let reader = host.spawn("read back", move || workload.read_back(&node));
                 reader
                     .join()
@@ -398,7 +402,8 @@ impl Workload {
     }
 
     fn read_back(&self, node: &Node) -> Result<(), String> {
-        let (host, fillings) = (&node.host, self.fillings.lock().unwrap().clone());
+        let host = &node.host;
+        let fillings = self.fillings.lock().unwrap().clone();
         count_lease_use(host);
         let read = |caller: &mut Caller| {
             for area in self.layout().areas() {

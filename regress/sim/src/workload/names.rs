@@ -85,15 +85,19 @@ impl Area {
             DirOp::Create(at) => ("op: create", create(dir(at), bytes(at))),
             DirOp::Mkdir(at) => ("op: mkdir", mkdir(dir(at), bytes(at))),
             DirOp::Link(ino, at) => {
-                let (ino, parent, name) = (InodeNo(ino), dir(at), bytes(at));
+                let ino = InodeNo(ino);
+                let parent = dir(at);
+                let name = bytes(at);
                 ("op: link", FsOp::Link { ino, parent, name })
             }
             DirOp::Unlink(at) => {
-                let (parent, name) = (dir(at), bytes(at));
+                let parent = dir(at);
+                let name = bytes(at);
                 ("op: unlink", FsOp::Unlink { parent, name })
             }
             DirOp::Rmdir(at) => {
-                let (parent, name) = (dir(at), bytes(at));
+                let parent = dir(at);
+                let name = bytes(at);
                 ("op: rmdir", FsOp::Rmdir { parent, name })
             }
             DirOp::Rename(from, to, mode) => {
@@ -145,7 +149,8 @@ impl Caller<'_> {
         if request.is_mutation() && self.workload.history().trees.is_saturated(&area.object()) {
             return Err(Error::NotExecuted);
         }
-        let (start, result) = (now(), self.call(request));
+        let start = now();
+        let result = self.call(request);
         self.record_names(area, start, op, &result);
         result.inspect(|_| count(counter))
     }
@@ -158,13 +163,15 @@ impl Caller<'_> {
     }
 
     pub fn create(&mut self, area: &Area, name: Name) -> Result<Handle> {
-        let (start, created) = (now(), self.execute(area, DirOp::Create(name))?);
+        let start = now();
+        let created = self.execute(area, DirOp::Create(name))?;
         Ok(Handle::new(&self.client, attr_of(created).ino, start))
     }
 
     pub fn list(&mut self, area: &Area, dir: u64) -> Result<BTreeMap<char, u64>> {
         self.resolve(&area.path, area.ino)?;
-        let (start, ino) = (now(), area.inode(dir));
+        let start = now();
+        let ino = area.inode(dir);
         let readdir = FsOp::Readdir {
             ino,
             after: Cookie(0),

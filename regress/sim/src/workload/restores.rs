@@ -29,16 +29,15 @@ use common::snapshot::{split_ino, BackupOp, DataOwner, OpenSnapshot};
 impl Caller<'_> {
     /// Restores a file from one of these snapshots, or one that it empties under its own.
     pub(super) fn restore(&mut self, names: &[String]) -> Result {
-        let (snapshot, contents) = match names.is_empty() || chance(0.5) {
-            false => self.open_snapshot(OpenSnapshot::Existing(pick(names).clone()))?,
-            true => {
-                let file = self.replace("emptied")?;
-                self.change(&file, vec![FileOp::Write(self.draw_run(), BLOCK)], None)?;
-                let opened = self.open_snapshot(OpenSnapshot::Temporary)?;
-                self.change(&file, vec![FileOp::Truncate(0)], None)?;
-                self.change_data(&file)?;
-                opened
-            }
+        let (snapshot, contents) = if names.is_empty() || chance(0.5) {
+            let file = self.replace("emptied")?;
+            self.change(&file, vec![FileOp::Write(self.draw_run(), BLOCK)], None)?;
+            let opened = self.open_snapshot(OpenSnapshot::Temporary)?;
+            self.change(&file, vec![FileOp::Truncate(0)], None)?;
+            self.change_data(&file)?;
+            opened
+        } else {
+            self.open_snapshot(OpenSnapshot::Existing(pick(names).clone()))?
         };
         for (attr, data) in contents
             .values()
@@ -60,7 +59,8 @@ impl Caller<'_> {
 
     /// Creates and opens a file, in place of any that has this name.
     fn replace(&self, name: &str) -> Result<Handle> {
-        let (parent, name) = (InodeNo::ROOT, Vec::from(name));
+        let parent = InodeNo::ROOT;
+        let name = Vec::from(name);
         _ = self.call(FsOp::Unlink {
             parent,
             name: name.clone(),
@@ -77,7 +77,8 @@ impl Caller<'_> {
     }
 
     fn adopt(&mut self, file: &Handle, (snapshot, source): (u64, InodeNo), data: &File) -> Result {
-        let (start, ino) = (now(), file.ino);
+        let start = now();
+        let ino = file.ino;
         let op = FsOp::Adopt {
             ino,
             snapshot,

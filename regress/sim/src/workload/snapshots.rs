@@ -77,7 +77,8 @@ impl Workload {
         match below(18) {
             10.. => self.dfsctl(host, |caller| caller.restore(&names)),
             0 => {
-                let (period, keep) = (PERIOD, range(0..=2) as u32);
+                let period = PERIOD;
+                let keep = range(0..=2) as u32;
                 let request = CtlReq::SetSchedule(Schedule { period, keep }, None);
                 command(host, request, "op: snapshot schedule").map(drop)
             }
@@ -118,7 +119,8 @@ impl Workload {
     }
 
     fn take_snapshot(&self, host: &Host) -> Result {
-        let (name, start) = (format!("s{}", self.unique()), now());
+        let name = format!("s{}", self.unique());
+        let start = now();
         self.snapshots().takes.insert(name.clone(), (start, None));
         let end = command(
             host,
@@ -146,7 +148,8 @@ impl Workload {
 
     /// Lists the snapshots, and checks the list against the commands that have succeeded.
     fn list_snapshots(&self, host: &Host) -> Result<Vec<String>> {
-        let (start, mut names) = (now(), Vec::new());
+        let start = now();
+        let mut names = Vec::new();
         let replies = ctl::request(host, CtlReq::ShowSnapshots, DFSCTL_TIMEOUT);
         for reply in replies.or(Err(Error::NotExecuted))? {
             match reply {
@@ -201,10 +204,13 @@ impl Caller<'_> {
         let FsRep::Snapshot(snapshot) = self.call(FsOp::OpenSnapshot(which.clone()))? else {
             fail!("protocol: reply without a snapshot");
         };
-        let (opened, name, mut contents) = (now(), &snapshot.name, Contents::new());
+        let opened = now();
+        let name = &snapshot.name;
+        let mut contents = Contents::new();
         self.read_directory(snapshot.root, "", &mut contents)?;
         count("op: snapshot read");
-        let (contents, mut snapshots) = (Arc::new(contents), self.workload.snapshots());
+        let contents = Arc::new(contents);
+        let mut snapshots = self.workload.snapshots();
         let first = snapshots
             .contents
             .entry(snapshot.index)
@@ -216,7 +222,9 @@ impl Caller<'_> {
         };
         drop(snapshots);
         for path in first.keys().chain(contents.keys()) {
-            let (client, was, is) = (&self.client.name, first.get(path), contents.get(path));
+            let client = &self.client.name;
+            let was = first.get(path);
+            let is = contents.get(path);
             if was != is {
                 fail!("snapshot: changed: {client}: {name}: {path}\n  was {was:?}\n  is {is:?}");
             }
@@ -255,7 +263,8 @@ impl Caller<'_> {
 
     fn record_snapshot(&mut self, name: &str, contents: &Contents, take: Interval) {
         fn event<Op>(name: &str, (start, end): Interval, op: Op) -> Event<Op> {
-            let (client, after) = (format!("snapshot {name}"), None);
+            let client = format!("snapshot {name}");
+            let after = None;
             Event {
                 client,
                 start,

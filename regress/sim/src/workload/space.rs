@@ -95,9 +95,10 @@ impl Caller<'_> {
         };
         self.resolve(&dir.path, dir.ino)?;
         let mut names = self.shuffled_names();
-        let round = match names.len() < 4 || chance(0.25) {
-            true => Create,
-            false => *pick(&[
+        let round = if names.len() < 4 || chance(0.25) {
+            Create
+        } else {
+            *pick(&[
                 Replace,
                 Replace,
                 Grow,
@@ -106,7 +107,7 @@ impl Caller<'_> {
                 Rewrite,
                 Truncate,
                 Remove,
-            ]),
+            ])
         };
         if chance(if matches!(round, Overwrite | Truncate) {
             0.6
@@ -131,9 +132,12 @@ impl Caller<'_> {
             self.client.name,
             names.len()
         );
-        let result = names.iter().try_for_each(|name| match self.may_continue() {
-            true => self.step(round, dir.ino, name, range(sizes.clone())),
-            false => Ok(()),
+        let result = names.iter().try_for_each(|name| {
+            if self.may_continue() {
+                self.step(round, dir.ino, name, range(sizes.clone()))
+            } else {
+                Ok(())
+            }
         });
         self.count_refusal().and(result)
     }
@@ -155,7 +159,8 @@ impl Caller<'_> {
         {
             return self.remove(dir, name);
         }
-        let (file, within) = (self.open(attr.ino)?, below(attr.size));
+        let file = self.open(attr.ino)?;
+        let within = below(attr.size);
         match round {
             Round::Grow => self.write_range(&file, attr.size..size_max().min(attr.size + size)),
             Round::Overwrite => self.write_range(&file, within..attr.size.min(within + BLOCK)),
@@ -183,7 +188,8 @@ impl Caller<'_> {
     }
 
     fn create_with_size(&mut self, dir: InodeNo, name: &str, size: u64) -> Result {
-        let (start, created) = (now(), self.call(create(dir, name.into()))?);
+        let start = now();
+        let created = self.call(create(dir, name.into()))?;
         self.space_files().names.insert(name.into());
         self.write_range(
             &Handle::new(&self.client, attr_of(created).ino, start),
@@ -223,7 +229,8 @@ impl Caller<'_> {
     }
 
     pub(super) fn write_range(&mut self, file: &Handle, bytes: Range<u64>) -> Result {
-        let (byte, end) = (self.draw_run().byte, bytes.end);
+        let byte = self.draw_run().byte;
+        let end = bytes.end;
         let writes = Vec::from_iter(bytes.step_by(WRITE_MAX).map(|at| {
             let len = (end - at).min(WRITE_MAX as u64);
             FileOp::Write(Run { byte, len }, at)

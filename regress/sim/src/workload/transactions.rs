@@ -35,9 +35,11 @@ fn path(area: &Area, name: Name) -> TreePath {
 impl Caller<'_> {
     /// Stages a file with random data.  Returns the step that puts it, for the model and for raftd.
     fn stage(&mut self, area: &Area, name: Name) -> Result<(DirOp, Step)> {
-        let (path, access) = (path(area, name), Access::default());
+        let path = path(area, name);
+        let access = Access::default();
         let ino = attr_of(self.call(FsOp::Stage { path: path.clone() })?).ino;
-        let (start, run) = (now(), self.draw_run());
+        let start = now();
+        let run = self.draw_run();
         let (op, data) = write(ino, run, 0, false, false);
         let (written, _) = self
             .client
@@ -81,9 +83,11 @@ impl Caller<'_> {
         }
         let mut names = NAMES.map(|name| Name(TOP, name));
         shuffle(&mut names);
-        let (mut expected, mut conditions) = (Vec::new(), Vec::new());
+        let mut expected = Vec::new();
+        let mut conditions = Vec::new();
         for name in names.into_iter().filter(|_| chance(0.5)) {
-            let (path, found) = (path(area, name), self.lookup(area, name)?);
+            let path = path(area, name);
+            let found = self.lookup(area, name)?;
             let expect = match &found {
                 Some(attr) if attr.is_dir() => continue,
                 Some(attr) => Expect::Version(Version::of(attr)),
@@ -97,7 +101,8 @@ impl Caller<'_> {
             self.draw_step(area, names[1], names[2])?,
         ];
         let (ops, steps) = both.into_iter().unzip();
-        let (start, op) = (now(), DirOp::Transaction(expected, ops));
+        let start = now();
+        let op = DirOp::Transaction(expected, ops);
         let result = match self.call(FsOp::Transaction(Transaction { conditions, steps })) {
             Ok(FsRep::Aborted(Abort::Step { error, .. })) => Err(match error {
                 // An eviction has freed a staged file; dfsctl says to try again.

@@ -56,7 +56,9 @@ pub(super) fn run(workload: &Workload, node: &Node, pacer: &Pacer, actions: &[Ac
 
 impl Worker<'_> {
     fn act(&mut self, action: Action) -> Result {
-        let (workload, host, layout) = (self.workload, &self.node.host, self.workload.layout());
+        let workload = self.workload;
+        let host = &self.node.host;
+        let layout = self.workload.layout();
         self.open.retain(|file| !file.client.is_unmounted());
         if self.open.len() > OPEN_MAX {
             let file = self.open.remove(0);
@@ -118,7 +120,8 @@ impl Worker<'_> {
     }
 
     fn open_file(&self, caller: &mut Caller) -> Result<Handle> {
-        let (area, name) = (&self.workload.layout().files, self.draw_name());
+        let area = &self.workload.layout().files;
+        let name = self.draw_name();
         match caller.lookup(area, name)? {
             Some(attr) => caller.open(attr.ino),
             None => caller.create(area, name),

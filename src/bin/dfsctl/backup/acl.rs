@@ -35,7 +35,8 @@ pub fn to_text(bytes: &[u8]) -> Option<String> {
         let (_, word, is_named) = TAGS.iter().find(|known| known.0 == tag)?;
         let id = is_named.then(|| id.to_string());
         let letters = PERMISSIONS.map(|(letter, bit)| if perm & bit == 0 { '-' } else { letter });
-        let (id, letters) = (id.unwrap_or_default(), String::from_iter(letters));
+        let id = id.unwrap_or_default();
+        let letters = String::from_iter(letters);
         Some(format!("{word}:{id}:{letters}"))
     };
     let entries: Option<Vec<String>> = acl::decode(bytes)?.into_iter().map(text).collect();

@@ -78,7 +78,8 @@ impl Archive {
 
     /// Begins a member.  The caller then writes the data that `body` announces.
     pub fn begin(&mut self, name: &[u8], node: &Node, body: Body<'_>) -> Outcome {
-        let (mut pax, mut map) = (PaxBuilder::new(), String::new());
+        let mut pax = PaxBuilder::new();
+        let mut map = String::new();
         let mut header = describe(name, node, body, &mut pax, &mut map).map_err(Failure::error)?;
         self.pad()?;
         if !pax.as_bytes().is_empty() {
@@ -95,7 +96,8 @@ impl Archive {
 
     /// Begins one of dfsd's own members.  The caller then writes `size` bytes.
     pub fn begin_own(&mut self, name: &[u8], size: u64) -> Outcome {
-        let (sec, nsec) = (self.own_time, 0);
+        let sec = self.own_time;
+        let nsec = 0;
         let attr = Attr {
             mode: S_IFREG | 0o600,
             mtime: Time { sec, nsec },
@@ -119,7 +121,8 @@ impl Archive {
     pub fn finish(&mut self, lost: u64) -> Outcome {
         self.pad()?;
         self.flush()?;
-        let (members, crc) = (self.members, self.crc);
+        let members = self.members;
+        let crc = self.crc;
         self.add_own(END, &End { members, crc, lost }.encode())?;
         self.pad()?;
         self.write_zeros((self.len + 2 * BLOCK).next_multiple_of(RECORD) - self.len)
@@ -189,12 +192,14 @@ fn describe(
     pax: &mut PaxBuilder,
     map: &mut String,
 ) -> Result<HeaderBuilder, HeaderError> {
-    let (attr, mut header) = (&node.attr, HeaderBuilder::new_ustar());
+    let attr = &node.attr;
+    let mut header = HeaderBuilder::new_ustar();
     let (link, is_link) = match body {
         Body::Link(first) => (first, true),
         _ => (node.target.as_slice(), false),
     };
-    let (fields, is_sparse) = (split_name(name), matches!(body, Body::Sparse(_)));
+    let fields = split_name(name);
+    let is_sparse = matches!(body, Body::Sparse(_));
     let is_binary = |text| str::from_utf8(text).is_err();
     let has_long_link = link.len() > LINKNAME_MAX_LEN;
     if (fields.is_none() || is_sparse) && is_binary(name) || has_long_link && is_binary(link) {
@@ -265,7 +270,8 @@ fn split_name(name: &[u8]) -> Option<(&[u8], &[u8])> {
     // The slash that ends the name of a directory cannot be the separator.
     let start = name.get(..(name.len() - 1).min(PREFIX_MAX_LEN + 1))?;
     let slash = start.iter().rposition(|byte| *byte == b'/')?;
-    let (prefix, rest) = (name.get(..slash)?, name.get(slash + 1..)?);
+    let prefix = name.get(..slash)?;
+    let rest = name.get(slash + 1..)?;
     (rest.len() <= NAME_MAX_LEN).then_some((prefix, rest))
 }
 

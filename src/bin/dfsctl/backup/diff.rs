@@ -94,9 +94,10 @@ impl Pair {
         let is_same = common(old) == common(new)
             && old.xattrs == new.xattrs
             && (new.attr.is_dir() || self.has_same_data() && of_file(old) == of_file(new));
-        match is_same {
-            true => Change::Unchanged,
-            false => Change::Modified,
+        if is_same {
+            Change::Unchanged
+        } else {
+            Change::Modified
         }
     }
 
@@ -147,7 +148,8 @@ impl Walk {
         }
         let Some(dir) = self.stack.last_mut() else {
             self.path.clear();
-            let (old, new) = (self.tops.old.as_ref(), self.tops.new.as_ref());
+            let old = self.tops.old.as_ref();
+            let new = self.tops.new.as_ref();
             let order = compare(old.map(|n| (&[][..], n)), new.map(|n| (&[][..], n)));
             let step = order.map(|order| {
                 let old = self.tops.old.take_if(|_| order.is_le());
@@ -272,7 +274,8 @@ fn compare(old: Option<(&[u8], &Node)>, new: Option<(&[u8], &Node)>) -> Option<O
 
 /// The fingerprint of the tree below the directory `top`.
 pub fn fingerprint(session: &mut Session, top: Node) -> Outcome<Fingerprint> {
-    let (mut walk, mut sum) = (Walk::new(None, Some(top), false), Fingerprint::default());
+    let mut walk = Walk::new(None, Some(top), false);
+    let mut sum = Fingerprint::default();
     while let Some(step) = walk.next(session)? {
         match step {
             Step::Entry(Pair { new: Some(n), .. }) => {
@@ -307,7 +310,8 @@ fn find_quotas(session: &mut Session, tree: &Tree, top: &Node) -> Outcome<Vec<Qu
             }
         }
     }
-    let (mut walk, mut quotas) = (Walk::new(None, Some(top.clone()), false), Vec::new());
+    let mut walk = Walk::new(None, Some(top.clone()), false);
+    let mut quotas = Vec::new();
     // The caller's own walk reports any damage.
     while let Some(step) = walk.next(session)? {
         if let Step::Entry(Pair { new: Some(n), .. }) = step {
@@ -346,7 +350,8 @@ pub fn main(args: Args, target: &Target) -> Outcome {
         let tree = tree.map_err(|failure| status::explain(failure, target))?;
         tree.find(session, &top).map(|found| (found, tree))
     };
-    let ((old, old_tree), (new, new_tree)) = (find(names.first())?, find(names.get(1))?);
+    let (old, old_tree) = find(names.first())?;
+    let (new, new_tree) = find(names.get(1))?;
     restrict("stdio");
     let is_missing = old.is_none() && new.is_none();
     let tops = Pair { old, new };

@@ -139,7 +139,10 @@ pub fn main(args: Args, target: &Target) -> Outcome {
     let begin = Begin {
         cluster: tree.cluster.clone(),
         // A snapshot from before the identity keeps giving the same archive.
-        id: (tree.identity.filter(|it| it.index <= tree.index)).map(|it| it.id),
+        id: tree
+            .identity
+            .filter(|it| it.index <= tree.index)
+            .map(|it| it.id),
         origin: tree::origin(session, source.new.attr.ino)?,
         snapshot: tree.name.clone(),
         index: tree.index,
@@ -240,16 +243,18 @@ impl Source {
 
     /// The path of the last step of `walk` within the archive.
     fn path<'a>(&'a self, walk: &'a Walk) -> &'a [u8] {
-        match self.new.attr.is_dir() {
-            true => walk.path(),
-            false => &self.name,
+        if self.new.attr.is_dir() {
+            walk.path()
+        } else {
+            &self.name
         }
     }
 
     /// Walks the trees of an increment.  An unreadable directory is an error even with -k, because
     /// the fingerprint or the list of removed paths would be wrong.
     fn survey(&self, session: &mut Session) -> Outcome<Survey> {
-        let (mut survey, mut walk) = (Survey::default(), self.walk(false));
+        let mut survey = Survey::default();
+        let mut walk = self.walk(false);
         if self.old.is_none() {
             return Ok(survey);
         }
@@ -347,7 +352,8 @@ impl Export<'_> {
     /// Walks the trees again, because the list of removed paths may not fit into memory.
     fn write_removed(&mut self, size: u64) -> Outcome {
         self.archive.begin_own(REMOVED, size)?;
-        let (mut walk, end) = (self.source.walk(false), self.archive.bytes() + size);
+        let mut walk = self.source.walk(false);
+        let end = self.archive.bytes() + size;
         while self.archive.bytes() < end {
             match walk.next(self.session)? {
                 Some(Step::Entry(pair)) if check_path(walk.path(), pair.is_dir()).is_err() => {
@@ -365,9 +371,10 @@ impl Export<'_> {
                 None => break,
             }
         }
-        match self.archive.bytes() == end {
-            true => Ok(()),
-            false => Err(Failure::error("snapshot has changed between two reads")),
+        if self.archive.bytes() == end {
+            Ok(())
+        } else {
+            Err(Failure::error("snapshot has changed between two reads"))
         }
     }
 
@@ -436,7 +443,8 @@ impl Export<'_> {
     fn queue_member(&mut self, path: &[u8], mut node: Node) -> Outcome {
         let name = member_name(path, node.attr.is_dir());
         let first = self.first_link(&name, &node);
-        let (data, mut reader) = (node.data.take(), None);
+        let data = node.data.take();
+        let mut reader = None;
         let xattrs = node.xattrs.iter().map(|x| x.0.len() + x.1.len());
         let mut weight = name.len() + first.as_ref().map_or(0, Vec::len) + xattrs.sum::<usize>();
         if node.attr.is_file() && first.is_none() {
@@ -454,9 +462,10 @@ impl Export<'_> {
             weight,
         });
         // Emptying half of the queue lets the reads of many files share one system call.
-        match self.queue.len() >= QUEUE_MEMBERS || self.weight >= QUEUE_BYTES {
-            true => self.drain(QUEUE_MEMBERS / 2, QUEUE_BYTES / 2),
-            false => self.drain(QUEUE_MEMBERS, QUEUE_BYTES),
+        if self.queue.len() >= QUEUE_MEMBERS || self.weight >= QUEUE_BYTES {
+            self.drain(QUEUE_MEMBERS / 2, QUEUE_BYTES / 2)
+        } else {
+            self.drain(QUEUE_MEMBERS, QUEUE_BYTES)
         }
     }
 
@@ -490,7 +499,8 @@ impl Export<'_> {
                 break;
             };
             self.weight -= member.weight;
-            let (name, node) = (&member.name, &member.node);
+            let name = &member.name;
+            let node = &member.node;
             match (&member.first, member.reader) {
                 (Some(first), _) => self.archive.begin(name, node, Body::Link(first))?,
                 (None, None) => self.archive.begin(name, node, Body::Whole)?,
@@ -505,9 +515,10 @@ impl Export<'_> {
         let whole = 0..node.attr.size;
         let has_holes = reader.ranges().first() != Some(&whole) && !whole.is_empty();
         let is_sparse = self.options.is_sparse && has_holes;
-        let body = match is_sparse {
-            true => Body::Sparse(reader.ranges()),
-            false => Body::Whole,
+        let body = if is_sparse {
+            Body::Sparse(reader.ranges())
+        } else {
+            Body::Whole
         };
         self.archive.begin(name, node, body)?;
         if self.options.keeps_going {
@@ -527,7 +538,9 @@ impl Export<'_> {
             self.write_hole(whole.end - done)?;
         }
         for lost in reader.lost() {
-            let (name, first, last) = (escape(name), lost.start, lost.end - 1);
+            let name = escape(name);
+            let first = lost.start;
+            let last = lost.end - 1;
             let what = "unreadable: exported as zeros";
             self.record_loss(&format!("{name}: bytes {first} to {last} {what}"));
         }

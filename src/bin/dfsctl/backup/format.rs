@@ -139,11 +139,12 @@ pub fn check_path(name: &[u8]) -> Outcome {
     }
     let names = name.split(|byte| *byte == b'/');
     let mut names = names.filter(|name| !matches!(*name, b"" | b"."));
-    match name.len() > DEPTH_MAX && names.nth(DEPTH_MAX).is_some() {
-        true => Err(Failure::Error(format!(
+    if name.len() > DEPTH_MAX && names.nth(DEPTH_MAX).is_some() {
+        Err(Failure::Error(format!(
             "path deeper than {DEPTH_MAX} levels"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 
@@ -337,7 +338,9 @@ pub fn record_acl(key: &[u8]) -> Option<&'static [u8]> {
 
 /// The padding is optional.
 fn from_base64(text: &[u8]) -> Option<Vec<u8>> {
-    let (mut bytes, mut bits, mut count) = (Vec::new(), 0_u32, 0);
+    let mut bytes = Vec::new();
+    let mut bits = 0_u32;
+    let mut count = 0;
     for byte in text.iter().filter(|byte| !b"=\r\n".contains(byte)) {
         let digit = match byte {
             b'A'..=b'Z' => byte - b'A',
@@ -347,7 +350,8 @@ fn from_base64(text: &[u8]) -> Option<Vec<u8>> {
             b'/' => 63,
             _ => return None,
         };
-        (bits, count) = (bits << 6 | u32::from(digit), count + 6);
+        bits = bits << 6 | u32::from(digit);
+        count = count + 6;
         if count >= 8 {
             count -= 8;
             bytes.push((bits >> count) as u8);
@@ -366,9 +370,10 @@ fn percent_encode(bytes: &[u8], is_special: fn(char) -> bool) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
-            match is_special(c) {
-                true => text += &format!("%{:02X}", u32::from(c)),
-                false => text.push(c),
+            if is_special(c) {
+                text += &format!("%{:02X}", u32::from(c));
+            } else {
+                text.push(c);
             }
         }
         text.extend(chunk.invalid().iter().map(|byte| format!("%{byte:02X}")));
@@ -417,9 +422,10 @@ pub fn parse_time(text: &[u8]) -> Option<Time> {
     }
     let sec: i64 = whole.parse().ok()?;
     let nsec: u32 = format!("{fraction:0<9.9}").parse().ok()?;
-    let (sec, nsec) = match whole.starts_with('-') && nsec != 0 {
-        true => (sec.checked_sub(1)?, NANOSECONDS - nsec),
-        false => (sec, nsec),
+    let (sec, nsec) = if whole.starts_with('-') && nsec != 0 {
+        (sec.checked_sub(1)?, NANOSECONDS - nsec)
+    } else {
+        (sec, nsec)
     };
     Some(Time { sec, nsec })
 }

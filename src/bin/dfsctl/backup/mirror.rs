@@ -62,7 +62,8 @@ pub fn main(args: Args, target: &Target) -> Outcome {
     let Target::Socket(socket) = target else {
         return Err(Failure::error("mirror needs a running dfsd: omit -D"));
     };
-    let (path, directory) = (UserPath::from_os(path)?, Label(directory.into()));
+    let path = UserPath::from_os(path)?;
+    let directory = Label(directory.into());
     let mut session = target.attach()?;
     let path = session
         .locate(&path)

@@ -93,9 +93,11 @@ pub fn main(args: Args, target: &Target) -> Outcome {
         [name, path, to] if !args.has('d') => (name, path, to),
         _ => return Err(Failure::Usage),
     };
-    let (from, typed) = (UserPath::from_os(from)?, UserPath::from_os(to)?);
+    let from = UserPath::from_os(from)?;
+    let typed = UserPath::from_os(to)?;
     restrict("stdio unix sendfd");
-    let (mut session, for_writing) = (target.attach()?, target.attach()?);
+    let mut session = target.attach()?;
+    let for_writing = target.attach()?;
     let Target::Socket(socket) = target else {
         return Err(Failure::Usage);
     };
@@ -103,7 +105,8 @@ pub fn main(args: Args, target: &Target) -> Outcome {
     restrict("stdio unix");
 
     let has_slash = from.has_slash();
-    let (from, to) = (session.locate(&from)?, session.locate(&typed)?);
+    let from = session.locate(&from)?;
+    let to = session.locate(&typed)?;
     let snapshot = Tree::open(&mut session, Some(name))?;
     // `link/` is the link itself if that has changed.  Otherwise it can only mean the link's files.
     let means_files = has_slash && is_unchanged_link(&mut session, &snapshot, &from)?;
@@ -154,7 +157,8 @@ pub fn main(args: Args, target: &Target) -> Outcome {
     let place = job.place(&mut session, &before)?;
     let undo = job.undo_command(&session, &before, &place, &typed);
     writeln!(io::stdout(), "to undo: {undo}").map_err(stdout_error)?;
-    let (source, to) = (job.snapshot.index, job.to.clone());
+    let source = job.snapshot.index;
+    let to = job.to.clone();
     set_hold(&mut session, BackupOp::BeginRestore { source, to })
         .map_err(|failure| failure.at(format_args!("{}: hold", job.snapshot.name)))?;
     let how = (decider, choices, order);
@@ -223,11 +227,15 @@ impl Job {
     }
 
     fn place(&self, session: &mut Session, tree: &Tree) -> Outcome<Place> {
-        let (mut parent, mut depth) = (tree.get(session, &prefix(&self.to, 0))?, 0);
+        let mut parent = tree.get(session, &prefix(&self.to, 0))?;
+        let mut depth = 0;
         while depth + 1 < self.depth() {
             let path = prefix(&self.to, depth + 1);
             match tree.find(session, &path)? {
-                Some(node) if node.attr.is_dir() => (parent, depth) = (node, depth + 1),
+                Some(node) if node.attr.is_dir() => {
+                    parent = node;
+                    depth = depth + 1;
+                }
                 Some(_) => return Err(Failure::error("not a directory").at(escape(&path.0))),
                 None => break,
             }
@@ -263,7 +271,8 @@ impl Job {
         let model = model.ok().flatten().filter(|node| node.attr.is_dir());
         model.unwrap_or_else(|| {
             let mut plain = Node::default();
-            (plain.attr.mode, plain.attr.mtime) = (0o755, self.snapshot.time);
+            plain.attr.mode = 0o755;
+            plain.attr.mtime = self.snapshot.time;
             plain
         })
     }
@@ -344,7 +353,8 @@ impl Job {
 pub fn take_before(session: &mut Session, command: &str) -> Outcome<Tree> {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     let stem = format!("before-{command}-{}", Utc(now.as_secs() as i64).compact());
-    let (mut name, mut number) = (stem.clone(), 1);
+    let mut name = stem.clone();
+    let mut number = 1;
     loop {
         match Tree::take(session, &name) {
             Err(failure) if failure == Failure::error(FsError::Exists).at(&name) => number += 1,
@@ -357,9 +367,10 @@ pub fn take_before(session: &mut Session, command: &str) -> Outcome<Tree> {
 /// The command that returns `path` to its state in `before`, for sh(1).
 pub fn undo_command(before: &Tree, path: &str, existed: bool) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@,".contains(c);
-    let path = match path.chars().all(is_plain) {
-        true => path.into(),
-        false => format!("'{}'", path.replace('\'', r"'\''")),
+    let path = if path.chars().all(is_plain) {
+        path.into()
+    } else {
+        format!("'{}'", path.replace('\'', r"'\''"))
     };
     let option = if existed { "" } else { "-d " };
     format!("dfsctl snapshot restore {option}{} {path}", before.name)

@@ -99,9 +99,10 @@ impl Node {
             Some(xattrs) => Ok(xattrs),
             None => xattrs(session, file.attr.ino)?,
         };
-        let (target, data) = match file.attr.is_symlink() {
-            true => (file.data, None),
-            false => (Vec::new(), Some(file.data).filter(|data| !data.is_empty())),
+        let (target, data) = if file.attr.is_symlink() {
+            (file.data, None)
+        } else {
+            (Vec::new(), Some(file.data).filter(|data| !data.is_empty()))
         };
         Ok(xattrs.map(|xattrs| Node {
             attr: file.attr,
@@ -185,13 +186,15 @@ impl Tree {
             .names()
             .count()
             .saturating_sub(usize::from(!with_slash));
-        let (mut dir, mut at) = (self.root, TreePath(Vec::new()));
+        let mut dir = self.root;
+        let mut at = TreePath(Vec::new());
         for name in path.names().take(count) {
             at.0.extend([b"/", name].concat());
             match lookup(session, dir, name) {
                 Ok(Some(attr)) if attr.is_dir() => dir = attr.ino,
                 Ok(Some(attr)) if attr.is_symlink() => {
-                    let (link, target) = (escape(&at.0), escape(&self.get(session, &at)?.target));
+                    let link = escape(&at.0);
+                    let target = escape(&self.get(session, &at)?.target);
                     return Err(Failure::Error(format!(
                         "{link}: symbolic link to {target}: not followed: \
                          write the path with the target in place of the link"
@@ -389,7 +392,10 @@ impl Listing {
             }
         }
         let files = page.entries.iter().flat_map(|entry| &entry.file);
-        self.subdirs = (files.filter(|f| f.attr.is_dir()).map(|f| f.attr.ino)).collect();
+        self.subdirs = files
+            .filter(|f| f.attr.is_dir())
+            .map(|f| f.attr.ino)
+            .collect();
         self.entries = page.entries.into();
         Ok(Ok(()))
     }

@@ -187,7 +187,8 @@ pub fn is_zero(bytes: &[u8]) -> bool {
 /// Splits the bytes at `offset` of a file at its blocks of zeros.  Returns the parts between those,
 /// each with its offset and at most `IO_MAX` long.
 pub fn data_runs(offset: u64, data: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
-    let (mut start, mut end) = (0, 0);
+    let mut start = 0;
+    let mut end = 0;
     std::iter::from_fn(move || {
         while end < data.len() {
             let room = BLOCK - (offset + end as u64) % BLOCK;
@@ -237,7 +238,8 @@ impl Writer {
 
     /// Creates an inode under an unused name.  Only root has access until `set_metadata`.
     pub fn create(&mut self, dir: &Handle, name: &[u8], kind: Kind) -> Outcome<Handle> {
-        let (handle, name) = (Handle::default(), name.to_vec());
+        let handle = Handle::default();
+        let name = name.to_vec();
         handle.0.borrow_mut().is_new = true;
         let bytes = match &kind {
             Kind::Symlink(target) => target.len(),
@@ -313,14 +315,16 @@ impl Writer {
             size,
             ..times(to.atime, to.mtime)
         };
-        let (inode, xattrs) = (handle.0.clone(), to.xattrs.clone());
+        let inode = handle.0.clone();
+        let xattrs = to.xattrs.clone();
         inode.borrow_mut().has_metadata = true;
         let bytes = xattrs.iter().map(|(n, v)| n.len() + v.len() + 256).sum();
         self.queue([handle], When::InTurn, bytes, move |[ino]| {
             if std::mem::take(&mut inode.borrow_mut().has_inherited_acl) {
                 unwanted.extend([ACL_ACCESS.to_vec(), ACL_DEFAULT.to_vec()]);
             }
-            let (owner, mut requests) = (None, Vec::new());
+            let owner = None;
+            let mut requests = Vec::new();
             for name in unwanted {
                 if !xattrs.iter().any(|(wanted, _)| *wanted == name) {
                     requests.extend(only(FsOp::Removexattr { ino, name, owner }));
@@ -380,7 +384,8 @@ impl Writer {
         (new_dir, new_name): (&Handle, &[u8]),
         replaces: bool,
     ) -> Outcome {
-        let (name, new_name) = (name.to_vec(), new_name.to_vec());
+        let name = name.to_vec();
+        let new_name = new_name.to_vec();
         let build = move |[_, parent, new_parent]: [InodeNo; 3]| {
             only(FsOp::Rename {
                 parent,
@@ -410,7 +415,8 @@ impl Writer {
                 }
                 Some(entry) => self.unlink(&entry.ino.into(), handle, entry.name, false)?,
                 None => {
-                    let (emptied, name) = (handle.clone(), std::mem::take(name));
+                    let emptied = handle.clone();
+                    let name = std::mem::take(name);
                     levels.pop();
                     let parent = levels.last().map_or(dir, |(parent, ..)| parent);
                     self.unlink(&emptied, parent, name, true)?;
@@ -423,9 +429,10 @@ impl Writer {
     /// Removes one entry after the earlier steps of its inode.  A directory must be empty by then.
     pub fn unlink(&mut self, inode: &Handle, dir: &Handle, name: Vec<u8>, is_dir: bool) -> Outcome {
         self.queue([inode, dir], When::InTurn, 0, move |[_, parent]| {
-            only(match is_dir {
-                true => FsOp::Rmdir { parent, name },
-                false => FsOp::Unlink { parent, name },
+            only(if is_dir {
+                FsOp::Rmdir { parent, name }
+            } else {
+                FsOp::Unlink { parent, name }
             })
         })
     }
@@ -453,7 +460,9 @@ impl Writer {
                 Err(_) => return,
             }
         }
-        (self.steps, self.bytes, self.has_failed) = (0, 0, false);
+        self.steps = 0;
+        self.bytes = 0;
+        self.has_failed = false;
     }
 
     /// Waits until the inode exists.
@@ -466,7 +475,8 @@ impl Writer {
 
     /// Looks up a name, without waiting for unfinished steps.
     pub fn lookup(&mut self, dir: &Handle, name: &[u8]) -> Outcome<Option<Attr>> {
-        let (parent, name) = (self.resolve(dir)?, name.to_vec());
+        let parent = self.resolve(dir)?;
+        let name = name.to_vec();
         match self.call(FsOp::Lookup { parent, name })? {
             Ok(FsRep::Attr(attr) | FsRep::Entry { attr, .. }) => Ok(Some(attr)),
             Ok(_) => Err(unexpected_reply()),
@@ -493,9 +503,10 @@ impl Writer {
     }
 
     fn check_usable(&self) -> Outcome {
-        match self.has_failed {
-            true => Err(self.failure("an earlier change has failed")),
-            false => Ok(()),
+        if self.has_failed {
+            Err(self.failure("an earlier change has failed"))
+        } else {
+            Ok(())
         }
     }
 
@@ -517,7 +528,8 @@ impl Writer {
         for handle in handles {
             handle.0.borrow_mut().steps.insert(step.number);
         }
-        (self.steps, self.bytes) = (self.steps + 1, self.bytes + step.bytes);
+        self.steps = self.steps + 1;
+        self.bytes = self.bytes + step.bytes;
         let build = move |step: &Step| {
             let ino = |at| step.handles.get(at).and_then(Handle::ino);
             build(std::array::from_fn(|at| ino(at).unwrap_or_default()))
@@ -572,12 +584,14 @@ impl Writer {
             return Ok(());
         };
         if Rc::strong_count(&step) == 1 {
-            (self.steps, self.bytes) = (self.steps - 1, self.bytes - step.bytes);
+            self.steps = self.steps - 1;
+            self.bytes = self.bytes - step.bytes;
         }
         match (result, step.handles.first()) {
             (Ok(FsRep::Entry { attr, .. }), Some(created)) if created.ino().is_none() => {
                 let mut inode = created.0.borrow_mut();
-                (inode.ino, inode.has_inherited_acl) = (Some(attr.ino), attr.xattrs);
+                inode.ino = Some(attr.ino);
+                inode.has_inherited_acl = attr.xattrs;
                 Ok(())
             }
             (Ok(_), _) => Ok(()),

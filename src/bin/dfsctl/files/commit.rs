@@ -42,7 +42,8 @@ pub fn commit(session: &mut Session, plan: &Plan) -> Outcome<Vec<Version>> {
         failed: None,
     };
     upload.stage(&mut transaction)?;
-    let (mut versions, mut conditions) = (Vec::new(), transaction.conditions.clone());
+    let mut versions = Vec::new();
+    let mut conditions = transaction.conditions.clone();
     for (item, step) in plan.steps.iter().zip(&mut transaction.steps) {
         if let (Action::Put(source, _), Step::Put { staged, .. }) = (&item.what, step) {
             upload.fill(item, source, staged, &mut conditions)?;
@@ -56,7 +57,8 @@ pub fn commit(session: &mut Session, plan: &Plan) -> Outcome<Vec<Version>> {
 fn translate(session: &mut Session, plan: &Plan) -> Outcome<Transaction> {
     let (mut transaction, mut tested, mut changed) = <(Transaction, _, _)>::default();
     for item in &plan.conditions {
-        let (path, expect) = (session.locate(&item.path)?, item.what);
+        let path = session.locate(&item.path)?;
+        let expect = item.what;
         check_once(&mut tested, &path, item, "tested")?;
         transaction.conditions.push(Condition { path, expect });
     }
@@ -90,11 +92,12 @@ fn translate(session: &mut Session, plan: &Plan) -> Outcome<Transaction> {
         }
         transaction.steps.push(step);
     }
-    match transaction.is_within_limits() {
-        true => Ok(transaction),
-        false => Err(Failure::error(format!(
+    if transaction.is_within_limits() {
+        Ok(transaction)
+    } else {
+        Err(Failure::error(format!(
             "the paths are longer than {PATH_BYTES_MAX} bytes in all"
-        ))),
+        )))
     }
 }
 

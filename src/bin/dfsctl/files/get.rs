@@ -31,11 +31,15 @@ pub fn get(session: &mut Session, path: &UserPath) -> Outcome<Version> {
     let at_stdout = |e| Failure::error(e).at("stdout");
     let mut out = Stdout::open().map_err(at_stdout)?;
     let mut progress = (!io::stdout().is_terminal()).then(|| Progress::new(path, Some(attr.size)));
-    let failed = |failure: Failure| match failure == Failure::error(SHORT) {
-        true => Failure::error(CHANGED).at(path),
-        false => failure.at(path),
+    let failed = |failure: Failure| {
+        if failure == Failure::error(SHORT) {
+            Failure::error(CHANGED).at(path)
+        } else {
+            failure.at(path)
+        }
     };
-    let (mut reader, mut written) = (Reader::dense(&attr), 0);
+    let mut reader = Reader::dense(&attr);
+    let mut written = 0;
     while let Some((_, data)) = reader.next(session).map_err(failed)? {
         match out.write_all(data) {
             Ok(()) => written += data.len() as u64,
@@ -66,7 +70,8 @@ fn open(session: &mut Session, path: &UserPath) -> Outcome<Attr> {
             }
             _ => return Err(Failure::error("not a regular file")),
         };
-        let (write, looked_up) = (false, LookedUp::Pinned);
+        let write = false;
+        let looked_up = LookedUp::Pinned;
         match session.call(FsOp::Open {
             ino,
             write,

@@ -54,7 +54,8 @@ pub fn ls(session: &mut Session, path: &UserPath, format: Format, recurses: bool
         _ => ("", "", ""),
     };
     let out = Stdout::open().map_err(|e| Failure::error(e).at("stdout"))?;
-    let (mut out, mut before) = (BufWriter::new(out), "");
+    let mut out = BufWriter::new(out);
+    let mut before = "";
     let mut written = out.write_all(head.as_bytes());
     while let Some((name, attr)) = stack.pop().filter(|_| written.is_ok()) {
         if recurses && attr.is_dir() {
@@ -84,7 +85,8 @@ fn ask(session: &mut Session, op: FsOp) -> Outcome<Option<FsRep>> {
 
 /// The entries of a directory in reverse order, each name after `prefix`.
 fn entries(session: &mut Session, ino: InodeNo, prefix: &str) -> Outcome<Vec<Entry>> {
-    let (mut all, mut after) = (Vec::new(), Cookie(0));
+    let mut all = Vec::new();
+    let mut after = Cookie(0);
     // Entries that are added during the listing could otherwise keep it from ending.
     let mut end = None;
     while end.is_none_or(|end| after < end) {
@@ -135,9 +137,13 @@ fn line(session: &mut Session, format: Format, name: &str, attr: &Attr) -> Outco
         S_IFLNK => "link",
         _ => "special",
     };
-    let (mode, version) = (format!("{:04o}", attr.mode & !S_IFMT), Version::of(attr));
+    let mode = format!("{:04o}", attr.mode & !S_IFMT);
+    let version = Version::of(attr);
     if format == Format::Long {
-        let (uid, gid, size, version) = (attr.uid, attr.gid, attr.size, version.to_string());
+        let uid = attr.uid;
+        let gid = attr.gid;
+        let size = attr.size;
+        let version = version.to_string();
         let target = target.map_or(String::new(), |target| format!(" -> {target}"));
         return Ok(format!(
             "{kind:<7} {mode} {uid:>5} {gid:>5} {size:>12} {version:>12} {name}{target}\n"

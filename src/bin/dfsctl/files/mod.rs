@@ -89,7 +89,9 @@ pub fn put(args: Args, socket: &Path, _as_json: bool) -> Outcome {
         [path, file] => (path, Source::file(file.into())?),
         _ => return Err(Failure::Usage),
     };
-    let (mut access, mut expect, mut is_verbose) = (plan::default_access(), None, false);
+    let mut access = plan::default_access();
+    let mut expect = None;
+    let mut is_verbose = false;
     for (option, value) in args.options {
         let value = value.to_string_lossy();
         match option {
@@ -122,7 +124,8 @@ pub fn rm(args: Args, socket: &Path, _as_json: bool) -> Outcome {
         ([path], [(_, version)]) => (path, Some(plan::version(&version.to_string_lossy())?)),
         _ => return Err(Failure::Usage),
     };
-    let (path, expect) = (UserPath::from_os(path)?, expect.map(Expect::Version));
+    let path = UserPath::from_os(path)?;
+    let expect = expect.map(Expect::Version);
     let plan = Plan::single(path, expect, Action::Remove);
     commit::commit(&mut attach(socket, "stdio")?, &plan).map(drop)
 }

@@ -126,7 +126,9 @@ impl Reader {
     }
 
     fn request(&self, session: &mut Session, part: Range<u64>) -> Outcome<(ReqId, Range<u64>)> {
-        let (ino, offset, size) = (self.ino, part.start, (part.end - part.start) as u32);
+        let ino = self.ino;
+        let offset = part.start;
+        let size = (part.end - part.start) as u32;
         let id = session.queue(FsOp::Read { ino, offset, size }, Vec::new())?;
         Ok((id, part))
     }
@@ -143,7 +145,8 @@ impl Reader {
             let Some((id, part)) = self.requested.pop_front() else {
                 return Ok(None);
             };
-            let (answer, len) = (session.wait(id)?, (part.end - part.start) as usize);
+            let answer = session.wait(id)?;
+            let len = (part.end - part.start) as usize;
             if !self.keeps_going || answer.result != Some(Err(FsError::Io)) {
                 answer.reply()?;
                 if answer.data().len() != len {
@@ -178,7 +181,8 @@ impl Reader {
 
 /// The ranges of a file that are not holes.
 fn data_ranges(session: &mut Session, attr: &Attr) -> Outcome<Vec<Range<u64>>> {
-    let (ino, size) = (attr.ino, attr.size);
+    let ino = attr.ino;
+    let size = attr.size;
     let mut seek = |offset, hole| match session.call(FsOp::Seek { ino, offset, hole })? {
         Ok(FsRep::Offset(found)) if found >= offset => Ok(found.min(size)),
         Ok(_) => Err(unexpected_reply()),
@@ -187,7 +191,8 @@ fn data_ranges(session: &mut Session, attr: &Attr) -> Outcome<Vec<Range<u64>>> {
         Err(FsError::Io) => Ok(if hole { size } else { offset }),
         Err(e) => Err(Failure::error(e)),
     };
-    let (mut ranges, mut end) = (Vec::new(), 0);
+    let mut ranges = Vec::new();
+    let mut end = 0;
     while end < size {
         let start = seek(end, false)?;
         if start == size {

@@ -104,7 +104,8 @@ impl Progress {
         self.shown = Some(Instant::now());
         let rate = size((bytes as f64 / self.started.elapsed().as_secs_f64()) as u64);
         let total = self.total.map(|total| format!(" of {}", size(total)));
-        let (name, total) = (&self.name, total.unwrap_or_default());
+        let name = &self.name;
+        let total = total.unwrap_or_default();
         show_progress(&format!("{name}: {}{total}, {rate}/s", size(bytes)));
     }
 }

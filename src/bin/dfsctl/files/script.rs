@@ -57,10 +57,12 @@ pub fn read(source: &Source) -> Outcome<Plan> {
 }
 
 pub fn parse(script: &[u8]) -> Outcome<Plan> {
-    let (mut plan, mut is_complete) = (Plan::default(), false);
-    let line_end = match script.contains(&b'\n') {
-        true => b'\n',
-        false => b'\r',
+    let mut plan = Plan::default();
+    let mut is_complete = false;
+    let line_end = if script.contains(&b'\n') {
+        b'\n'
+    } else {
+        b'\r'
     };
     for (number, line) in (1..).zip(script.split(|byte| *byte == line_end)) {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
@@ -75,11 +77,12 @@ pub fn parse(script: &[u8]) -> Outcome<Plan> {
         });
         added.map_err(|failure| failure.at(format_args!("line {number}")))?;
     }
-    match is_complete {
-        true => Ok(plan),
-        false => Err(Failure::error(
+    if is_complete {
+        Ok(plan)
+    } else {
+        Err(Failure::error(
             "script is incomplete: its last line must be commit",
-        )),
+        ))
     }
 }
 
@@ -109,7 +112,8 @@ fn add_statement(plan: &mut Plan, line: usize, words: &[&str]) -> Outcome {
             (path, Action::Mkdir(access))
         }
         ["rename", path, to] | ["rename", path, to, "exchange"] => {
-            let (to, exchange) = (UserPath::parse(to)?, words.len() == 4);
+            let to = UserPath::parse(to)?;
+            let exchange = words.len() == 4;
             (path, Action::Rename { to, exchange })
         }
         ["rm", path] => (path, Action::Remove),
@@ -177,7 +181,8 @@ fn is_blank(c: char) -> bool {
 
 /// Splits `text`, which follows an opening quote, into the word and what follows its closing quote.
 fn unquote(text: &str) -> Outcome<(String, &str)> {
-    let (mut word, mut chars) = (String::new(), text.chars());
+    let mut word = String::new();
+    let mut chars = text.chars();
     loop {
         word.push(match chars.next() {
             None => return Err(Failure::error("missing closing quote")),
@@ -206,7 +211,8 @@ mod tests {
             steps,
             ["line 3: /a \"b\\", "line 4: /x", "line 5: /d", "line 6: /e"]
         );
-        let (to, exchange) = (UserPath::parse("/y#z").unwrap(), true);
+        let to = UserPath::parse("/y#z").unwrap();
+        let exchange = true;
         assert_eq!(plan.steps[1].what, Action::Rename { to, exchange });
         assert_eq!(
             plan.conditions[0].what,

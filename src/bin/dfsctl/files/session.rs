@@ -129,7 +129,8 @@ impl Session {
     }
 
     fn check_root(&mut self, mount: &CtlMount) -> Outcome {
-        let (point, subtree) = (&mount.point, &mount.subtree);
+        let point = &mount.point;
+        let subtree = &mount.subtree;
         let refuse = |text: &str| Failure::Error(format!("mount {point}: {text}"));
         let Some(root) = self.roots.get(&mount.id).copied() else {
             return Ok(());
@@ -175,7 +176,8 @@ impl Session {
     /// Like `send`, but the request is written with others by the next `send`, `wait` or `receive`.
     pub fn queue(&mut self, op: FsOp, bulk: Vec<u8>) -> Outcome<ReqId> {
         self.last_id += 1;
-        let (id, cred) = (ReqId(self.last_id), Cred::default());
+        let id = ReqId(self.last_id);
+        let cred = Cred::default();
         let request = FusedToRaftd::Req { id, cred, op };
         let composed = self.writer.compose_owned(&request, 0, None, bulk);
         composed.map_err(Failure::error)?;
@@ -251,14 +253,16 @@ impl Session {
     /// Fails unless the directory of `path` exists.
     pub fn check_parent(&mut self, path: &TreePath) -> Outcome {
         let count = path.names().count().saturating_sub(1);
-        match self.walk(path.names().take(count))?.is_dir() {
-            true => Ok(()),
-            false => Err(Failure::error(FsError::NotDir)),
+        if self.walk(path.names().take(count))?.is_dir() {
+            Ok(())
+        } else {
+            Err(Failure::error(FsError::NotDir))
         }
     }
 
     fn walk<'n>(&mut self, names: impl Iterator<Item = &'n [u8]>) -> Outcome<Attr> {
-        let (dir, names) = (InodeNo::ROOT, names.map(Vec::from).collect());
+        let dir = InodeNo::ROOT;
+        let names = names.map(Vec::from).collect();
         let found = self.call(FsOp::Walk { dir, names })?;
         match found.map_err(Failure::error)? {
             FsRep::Attr(attr) => Ok(attr),
@@ -275,7 +279,8 @@ fn attach(control: &Path, socket: OwnedFd) -> Outcome<(Vec<CtlMount>, Roots)> {
     let composed = connection.compose(&CtlReq::AttachFiles, 0, Some(socket), &[]);
     composed.map_err(Failure::error)?;
     connection.flush_blocking().map_err(write_error)?;
-    let (mut reader, mut mounts) = (connection.into_split().0, Vec::new());
+    let mut reader = connection.into_split().0;
+    let mut mounts = Vec::new();
     let mut roots = Roots::new();
     loop {
         match receive(&mut reader, TIMEOUT)?.msg {

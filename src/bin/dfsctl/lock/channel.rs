@@ -57,9 +57,10 @@ pub struct Processes(pub Pid);
 
 impl Processes {
     pub fn new(command: Pid, has_own_group: bool) -> Processes {
-        match has_own_group {
-            true => Processes(Pid::from_raw(-command.as_raw())),
-            false => Processes(command),
+        if has_own_group {
+            Processes(Pid::from_raw(-command.as_raw()))
+        } else {
+            Processes(command)
         }
     }
 

@@ -104,7 +104,8 @@ impl Guard {
         common::sys::title::set_name(c"dfsd-lock");
         let mut sentinel = start_sentinel().map_err(fail(EX_OSERR, "/bin/sh"))?;
         restrict("stdio unix proc");
-        let ((sender, events), (release, released)) = (channel(), channel());
+        let (sender, events) = channel();
+        let (release, released) = channel();
         let is_connected = link.is_connected.clone();
         let from_link = sender.clone();
         let report = move |event| drop(from_link.send(Event::Link(event)));

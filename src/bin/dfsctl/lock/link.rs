@@ -122,7 +122,8 @@ impl Link {
                 }
             }
             self.call(&LockAction::Release);
-            (self.connection, self.is_resumed) = (None, true);
+            self.connection = None;
+            self.is_resumed = true;
             sleep(RETRY_PAUSE);
         }
     }
@@ -181,7 +182,8 @@ impl Link {
                 Err(ImsgError::Version { theirs, .. }) => self.version = theirs,
                 Err(_) => {}
             }
-            (self.connection, self.is_resumed) = (None, true);
+            self.connection = None;
+            self.is_resumed = true;
             failures = failures.saturating_add(1);
             if failures == WARN_AFTER {
                 log_warnx!(

@@ -35,15 +35,18 @@ pub enum Group {
 
 impl Group {
     pub fn choose() -> io::Result<Group> {
-        let (stdin, stdout, stderr) = (io::stdin(), io::stdout(), io::stderr());
+        let stdin = io::stdin();
+        let stdout = io::stdout();
+        let stderr = io::stderr();
         let stdio = [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()];
         for fd in stdio.iter().filter(|fd| fd.is_terminal()) {
             let terminal = fd.try_clone_to_owned()?;
             if foreground(&terminal).is_some() {
                 let is_job = own_group() == Pid::this() && !stdio.into_iter().any(job::is_pipe);
-                return Ok(match is_job {
-                    true => Group::Job(Terminal(terminal)),
-                    false => Group::Shared,
+                return Ok(if is_job {
+                    Group::Job(Terminal(terminal))
+                } else {
+                    Group::Shared
                 });
             }
         }

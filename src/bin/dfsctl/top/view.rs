@@ -218,8 +218,10 @@ mod tests {
     use common::load::Process;
 
     fn records() -> Records {
-        let (mut records, name) = (Records::default(), b"/\x1b[2J\n\n\"\xff");
-        let (uid, process) = (None, Some(Process::new(7, name)));
+        let mut records = Records::default();
+        let name = b"/\x1b[2J\n\n\"\xff";
+        let uid = None;
+        let process = Some(Process::new(7, name));
         let inodes = (2..30).map(|n| Subject::Inode(InodeNo(n)));
         for subject in inodes.chain([Subject::Process(Requester { uid, process })]) {
             let row = Row {
@@ -239,7 +241,8 @@ mod tests {
 
     #[test]
     fn names_stay_text() {
-        let (text, json) = (text(DEFAULT, &records()), json(DEFAULT, &records()));
+        let text = text(DEFAULT, &records());
+        let json = json(DEFAULT, &records());
         assert_eq!(text.matches(r#"/\x1b[2J\x0a\x0a"\xff"#).count(), 11);
         assert_eq!(json.matches(r#""/\\x1b[2J\\x0a\\x0a\"\\xff""#).count(), 11);
     }

@@ -60,7 +60,8 @@ impl Ops {
             .names
             .gates
             .send_name(at, attr.ino, ttl, self.can_expire());
-        let (dentries, ino) = (&mut state.names.dentries, attr.ino);
+        let dentries = &mut state.names.dentries;
+        let ino = attr.ino;
         let was_stale = |old: CachedDentry| old.is_stale && old.ino == ino;
         let is_stale = changed && dentries.get(parent, name).is_some_and(was_stale);
         let dentry = CachedDentry {

@@ -86,7 +86,8 @@ impl Dentries {
 
     /// Records a local rename at log `index`.  The kernel moves its dentries, even stale ones.
     pub fn rename(&mut self, from: Name, to: Name, exchange: bool, index: u64) {
-        let (source, target) = (self.take(&from), self.take(&to));
+        let source = self.take(&from);
+        let target = self.take(&to);
         for (name, dentry) in [(to, source), (from, target.filter(|_| exchange))] {
             if let Some(dentry) = dentry {
                 self.put(name, CachedDentry { index, ..dentry });
@@ -157,7 +158,8 @@ impl Dentries {
         dentry: CachedDentry,
         keep: impl Fn(&CachedDentry) -> bool,
     ) {
-        let (parent, ino) = (name.0, dentry.ino);
+        let parent = name.0;
+        let ino = dentry.ino;
         match self.by_name.entry(name.clone()) {
             Entry::Vacant(entry) => {
                 entry.insert(dentry);

@@ -161,7 +161,8 @@ impl Ops {
         if !state.names.lookup_process.retries.insert(ino) {
             return;
         }
-        let (ticket, name) = (Ticket::until(Instant::now() + RETRY_DELAY), name.to_vec());
+        let ticket = Ticket::until(Instant::now() + RETRY_DELAY);
+        let name = name.to_vec();
         self.defer_reply(&mut state, ticket, move |ops, _| {
             let mut state = lock(&ops.state);
             state.names.lookup_process.retries.remove(&ino);
@@ -183,7 +184,10 @@ impl Ops {
         let (parent, name) = name;
         match self.current_path(ino) {
             Some(path) if path == join(dir, &name) => {
-                (lock(&self.state).names.dentries).set_stale(parent, &name, ino, false);
+                lock(&self.state)
+                    .names
+                    .dentries
+                    .set_stale(parent, &name, ino, false);
                 return Ok(());
             }
             Some(_) => {
@@ -205,16 +209,19 @@ impl Ops {
 
     fn walk_cached(&self, path: &[u8]) -> Walked {
         let state = lock(&self.state);
-        let (mut at, mut dir) = (InodeNo::ROOT, Vec::new());
+        let mut at = InodeNo::ROOT;
+        let mut dir = Vec::new();
         for name in path.split(|byte| *byte == b'/') {
             let Some(dentry) = state.names.dentries.get(at, name) else {
                 return Walked::Uncached;
             };
             if dentry.is_stale {
-                let (name, ino) = ((at, name.into()), dentry.ino);
+                let name = (at, name.into());
+                let ino = dentry.ino;
                 return Walked::Stale { dir, name, ino };
             }
-            (at, dir) = (dentry.ino, join(&dir, name));
+            at = dentry.ino;
+            dir = join(&dir, name);
         }
         Walked::To(at)
     }

@@ -122,11 +122,14 @@ impl Gates {
 
     /// The TTL for the attributes of `ino`, whose permissions are `leased` for so long.
     pub fn attr_ttl(&self, ino: InodeNo, is_dir: bool, leased: Ttl) -> Ttl {
-        match is_dir {
-            false if self.is_enabled && !leased.is_zero() => Ttl::after(TTL),
-            true if !self.is_clear(ino) => Ttl::ZERO,
-            true if self.is_gate(ino) => leased.min(self.covered(ino)),
-            _ => leased,
+        if !is_dir && self.is_enabled && !leased.is_zero() {
+            Ttl::after(TTL)
+        } else if is_dir && !self.is_clear(ino) {
+            Ttl::ZERO
+        } else if is_dir && self.is_gate(ino) {
+            leased.min(self.covered(ino))
+        } else {
+            leased
         }
     }
 
@@ -142,9 +145,10 @@ impl Gates {
         if !self.is_enabled || granted.is_zero() {
             return granted;
         }
-        let ttl = match at.parent != InodeNo::ROOT && can_expire {
-            true => Ttl::after(TTL),
-            false => granted.min(Ttl::after(SHORT_NAME_TTL)),
+        let ttl = if at.parent != InodeNo::ROOT && can_expire {
+            Ttl::after(TTL)
+        } else {
+            granted.min(Ttl::after(SHORT_NAME_TTL))
         };
         self.names.insert(owned(at), NameTtl::new(ino, ttl));
         ttl
@@ -201,9 +205,10 @@ impl Gates {
 
     /// Ends the stale `name`, and returns the replies that may now pass.
     fn release(&mut self, name: &Name, is_dropped: bool) -> Vec<ReqId> {
-        match self.names.release(name, is_dropped) && !self.names.has_stale(name.0) {
-            true => std::mem::take(&mut self.waiters),
-            false => Vec::new(),
+        if self.names.release(name, is_dropped) && !self.names.has_stale(name.0) {
+            std::mem::take(&mut self.waiters)
+        } else {
+            Vec::new()
         }
     }
 }
@@ -213,7 +218,8 @@ impl State {
     /// reply at any later time, and so restore the TTL of an expired name.  A name that has a TTL thus
     /// gets another only if that saves the GETATTR of a file.
     pub(in crate::ops::names) fn may_list_attr(&mut self, at: Dentry, attr: &Attr) -> bool {
-        let (table, name) = (&mut self.names.gates.names, owned(at));
+        let table = &mut self.names.gates.names;
+        let name = owned(at);
         let has_ttl = table.get(&name).is_some_and(|ttl| !ttl.has_ended());
         let cache = self.inodes.kernel_cache(attr.ino);
         let saves_getattr = !attr.is_dir() && cache.is_none_or(|it| it.needs_attrs());
@@ -250,7 +256,9 @@ impl Ops {
     }
 
     fn check_gate(&self, mut waiter: Waiter) {
-        let (mut guard, now, dir) = (lock(&self.state), Instant::now(), waiter.dir);
+        let mut guard = lock(&self.state);
+        let now = Instant::now();
+        let dir = waiter.dir;
         let State {
             names,
             inodes,
@@ -258,25 +266,31 @@ impl Ops {
             ..
         } = &mut *guard;
         let gates = &mut names.gates;
-        let stale = (gates.names).first_stale(dir, REVALIDATIONS_MAX, |ino| inodes.is_known(ino));
+        let stale = gates
+            .names
+            .first_stale(dir, REVALIDATIONS_MAX, |ino| inodes.is_known(ino));
         let seen = (stale.first().cloned(), gates.notified);
         if seen != waiter.seen {
-            (waiter.seen, waiter.since) = (seen, now);
+            waiter.seen = seen;
+            waiter.since = now;
         }
         // During an outage, the lock is held by a call that waits for raftd.
-        let (is_clear, has_quorum) = (gates.is_clear(dir), *quorum);
+        let is_clear = gates.is_clear(dir);
+        let has_quorum = *quorum;
         let is_stuck = now > waiter.since + PATIENCE && !stale.is_empty();
-        let result = match is_stuck && has_quorum && !guard.takeover.is_outage() {
-            _ if is_clear => Ok(()),
-            _ if now >= waiter.deadline => Err(Errno::EIO),
-            true if dir != InodeNo::ROOT || !guard.names.gates.has_lapsed() => Err(Errno::ESTALE),
-            _ => {
-                let due = stale.into_iter().filter(|_| now >= waiter.since + POLL);
-                due.for_each(|name| self.revalidate(&mut guard, name));
-                let again = move |ops: &Ops, _| ops.check_gate(waiter);
-                let id = self.defer_reply(&mut guard, Ticket::until(now + POLL), again);
-                return guard.names.gates.waiters.push(id);
-            }
+        let may_give_up = is_stuck && has_quorum && !guard.takeover.is_outage();
+        let result = if is_clear {
+            Ok(())
+        } else if now >= waiter.deadline {
+            Err(Errno::EIO)
+        } else if may_give_up && (dir != InodeNo::ROOT || !guard.names.gates.has_lapsed()) {
+            Err(Errno::ESTALE)
+        } else {
+            let due = stale.into_iter().filter(|_| now >= waiter.since + POLL);
+            due.for_each(|name| self.revalidate(&mut guard, name));
+            let again = move |ops: &Ops, _| ops.check_gate(waiter);
+            let id = self.defer_reply(&mut guard, Ticket::until(now + POLL), again);
+            return guard.names.gates.waiters.push(id);
         };
         drop(guard);
         if result == Err(Errno::ESTALE) {
@@ -331,9 +345,10 @@ impl Ops {
             && gates.refused.insert((pid, ino));
         drop(state);
         self.resume_replies(passed.unwrap_or_default());
-        match is_refused {
-            true => Err(Errno::ESTALE),
-            false => Ok(()),
+        if is_refused {
+            Err(Errno::ESTALE)
+        } else {
+            Ok(())
         }
     }
 
@@ -347,7 +362,8 @@ impl Ops {
             return;
         }
         let is_dropped = !is_kept && state.names.dentries.get(parent, name).is_none();
-        let (gates, name) = (&mut state.names.gates, (parent, name.into()));
+        let gates = &mut state.names.gates;
+        let name = (parent, name.into());
         if !is_dropped && !self.can_expire() {
             return gates.names.limit_stale(&name, Ttl::after(SHORT_NAME_TTL));
         }
@@ -380,7 +396,8 @@ impl Ops {
         let mut state = lock(&self.state);
         let mut closed = None;
         for (from, to) in moves(op).filter(|(from, to)| from.0 != to.0) {
-            let (gates, dir) = (&mut state.names.gates, to.0);
+            let gates = &mut state.names.gates;
+            let dir = to.0;
             let Some(ttl) = gates.names.get(&from) else {
                 continue;
             };
@@ -402,7 +419,8 @@ impl Ops {
     /// Records the end of `op`, an UNLINK, RMDIR or RENAME.  Call it after `note_removed_names`.
     pub(in crate::ops::names) fn move_gated_names(&self, op: &FsOp, has_succeeded: bool) {
         let names = &mut lock(&self.state).names;
-        let (dentries, table) = (&names.dentries, &mut names.gates.names);
+        let dentries = &names.dentries;
+        let table = &mut names.gates.names;
         let ttls = moves(op)
             .filter(|_| has_succeeded)
             .filter_map(|(from, to)| Some((table.get(&from)?, table.stale(&from).is_some(), to)));

@@ -176,7 +176,8 @@ impl GateTable {
     pub fn note_reply(&mut self, name: &Name) {
         if let Some(stale) = self.stale.get_mut(name) {
             let end = Ttl::after(KERNEL_SLACK);
-            (stale.ttl.end, stale.is_corrected) = (stale.ttl.end.min(end), true);
+            stale.ttl.end = stale.ttl.end.min(end);
+            stale.is_corrected = true;
         }
     }
 
@@ -200,12 +201,15 @@ impl GateTable {
         count: usize,
         has: impl Fn(InodeNo) -> bool,
     ) -> Vec<Name> {
-        let (mut found, mut ended) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut ended = Vec::new();
         for (name, StaleName { ttl, .. }) in within(&self.stale, dir) {
-            match ttl.has_ended() || !has(ttl.ino) {
-                true => ended.push(name.clone()),
-                false if found.len() == count => break,
-                false => found.push(name.clone()),
+            if ttl.has_ended() || !has(ttl.ino) {
+                ended.push(name.clone());
+            } else if found.len() == count {
+                break;
+            } else {
+                found.push(name.clone());
             }
         }
         ended.iter().for_each(|name| _ = self.stale.remove(name));
@@ -221,8 +225,11 @@ mod tests {
     #[test]
     fn only_an_expired_name_can_get_its_ttl_back() {
         for is_dropped in [false, true] {
-            let (mut table, name) = (GateTable::default(), (InodeNo(5), Arc::from(*b"a") as _));
-            let (ino, end, in_flight) = (InodeNo(7), Ttl::after(TTL), Ttl::after(TTL));
+            let mut table = GateTable::default();
+            let name = (InodeNo(5), Arc::from(*b"a") as _);
+            let ino = InodeNo(7);
+            let end = Ttl::after(TTL);
+            let in_flight = Ttl::after(TTL);
             table.insert(
                 Name::clone(&name),
                 NameTtl {
@@ -238,7 +245,8 @@ mod tests {
 
     #[test]
     fn a_stale_name_ends_by_release_or_with_its_inode() {
-        let (mut table, dir) = (GateTable::default(), InodeNo(5));
+        let mut table = GateTable::default();
+        let dir = InodeNo(5);
         let name = |dir, text: &str| -> Name { (dir, text.as_bytes().into()) };
         for (ino, name) in [
             (7, name(dir, "a")),

@@ -37,10 +37,8 @@ impl State {
 
     /// Records the grant that has come with the attributes of the directory `dir`.
     pub(in crate::ops) fn note_gate_grant(&mut self, dir: InodeNo, cache: CacheGrant) {
-        let (gates, ttl) = (
-            &mut self.names.gates,
-            Ttl::until(cache.names.min(cache.access)),
-        );
+        let gates = &mut self.names.gates;
+        let ttl = Ttl::until(cache.names.min(cache.access));
         if ttl > gates.covered(dir) && self.inodes.is_known(dir) {
             gates.covered.insert(dir, ttl);
         }
@@ -70,11 +68,10 @@ impl Ops {
     /// Handles CacheLease.  OpenBSD has no gates: there a recall only ends the grants to fused.
     pub(in crate::ops) fn on_cache_lease(&self, until: Duration) {
         let state = &mut *lock(&self.state);
-        let (gates, is_linux) = (
-            &mut state.names.gates,
-            state.cache_mode == CacheMode::Kernel,
-        );
-        (gates.is_enabled, gates.lease) = (is_linux, Ttl::until(until));
+        let gates = &mut state.names.gates;
+        let is_linux = state.cache_mode == CacheMode::Kernel;
+        gates.is_enabled = is_linux;
+        gates.lease = Ttl::until(until);
     }
 
     /// Extends the `ttl` in the reply to a GETATTR of `dir`, if its grant allows that.
@@ -128,12 +125,11 @@ impl Ops {
 
     /// Handles Recall.
     pub(in crate::ops) fn recall(&self, names: &[Range<u64>], access: &[Range<u64>], number: u64) {
-        let (mut state, mut closed) = (lock(&self.state), Vec::new());
+        let mut state = lock(&self.state);
+        let mut closed = Vec::new();
         for range in names.iter().filter(|range| !range.is_empty()) {
-            let (gates, dirs) = (
-                &mut state.names.gates,
-                InodeNo(range.start)..InodeNo(range.end),
-            );
+            let gates = &mut state.names.gates;
+            let dirs = InodeNo(range.start)..InodeNo(range.end);
             for (_, ttl) in gates.covered.range_mut(dirs.clone()) {
                 *ttl = Ttl::ZERO;
             }
@@ -155,9 +151,10 @@ impl Ops {
                 if !is_all {
                     closed.extend(self.expire_names_of(&mut state, ino));
                 }
-                match is_dir {
-                    true => closed.push(ino),
-                    false => files.extend((!is_all).then_some(ino)),
+                if is_dir {
+                    closed.push(ino);
+                } else {
+                    files.extend((!is_all).then_some(ino));
                 }
             }
         }
@@ -177,7 +174,8 @@ impl Ops {
     /// Has the names of `ino` expired, and returns their directories.  Without a LOOKUP, Linux checks
     /// chmod(2), and removals from a sticky directory, against the owner that it has cached.
     pub(in crate::ops) fn expire_names_of(&self, state: &mut State, ino: InodeNo) -> Vec<InodeNo> {
-        let (names, mut dirs) = (&mut state.names, Vec::new());
+        let names = &mut state.names;
+        let mut dirs = Vec::new();
         for name in names.dentries.names(ino) {
             if names.gates.names.set_stale(name.clone()) {
                 self.invalidations.push_entry(name.0, &name.1, None);

@@ -74,7 +74,8 @@ struct Dir {
 
 impl Dir {
     fn save(&mut self, ino: InodeNo) {
-        let (known, new) = (self.is_known, !self.has_vnode);
+        let known = self.is_known;
+        let new = !self.has_vnode;
         for link in &mut self.links {
             let parent = link.parent;
             link.saved = Fact::Parent {
@@ -161,7 +162,8 @@ impl DirTree {
     /// Adopts a link of the predecessor.
     pub fn restore(&mut self, ino: InodeNo, parent: InodeNo, is_known: bool, has_vnode: bool) {
         let dir = self.dirs.entry(ino).or_default();
-        (dir.is_known, dir.has_vnode) = (is_known, has_vnode);
+        dir.is_known = is_known;
+        dir.has_vnode = has_vnode;
         self.set_parent(ino, parent);
     }
 
@@ -186,7 +188,8 @@ impl DirTree {
     /// Whether a thread that has locked `parent` might wait forever for `ino`, because the holder
     /// of that waits for `parent`.  Remote renames have then exchanged their positions.
     pub fn would_deadlock(&self, parent: InodeNo, ino: InodeNo) -> bool {
-        let (mut awaited, mut held) = (vec![parent], Vec::new());
+        let mut awaited = vec![parent];
+        let mut held = Vec::new();
         while let Some(dir) = awaited.pop() {
             for link in self.links(dir) {
                 if link.waiting_finder().is_some() && !held.contains(&link.parent) {
@@ -254,9 +257,10 @@ impl DirTree {
     /// Returns the links of `ino` if it has been removed.
     fn remove_if_unused(&mut self, ino: InodeNo) -> Vec<Link> {
         let is_unused = |dir: &Dir| !dir.is_known && !dir.has_vnode && dir.children == 0;
-        match self.dirs.get(&ino).is_some_and(is_unused) {
-            true => self.dirs.remove(&ino).unwrap_or_default().links,
-            false => Vec::new(),
+        if self.dirs.get(&ino).is_some_and(is_unused) {
+            self.dirs.remove(&ino).unwrap_or_default().links
+        } else {
+            Vec::new()
         }
     }
 
@@ -286,7 +290,8 @@ mod tests {
 
     #[test]
     fn a_refused_lookup_leaves_the_vnode() {
-        let (mut tree, now) = (DirTree::default(), Instant::now());
+        let mut tree = DirTree::default();
+        let now = Instant::now();
         assert_eq!(walk(&mut tree, ROOT, A), Vnode::New);
         tree.found(A, ROOT, 2, now);
         tree.note_forget(A, 2, 1, true);
@@ -313,7 +318,8 @@ mod tests {
 
     #[test]
     fn the_old_parent_counts_until_the_finder_arrives() {
-        let (mut tree, now) = (DirTree::default(), Instant::now());
+        let mut tree = DirTree::default();
+        let now = Instant::now();
         let parents = |tree: &DirTree| Vec::from_iter(tree.links(B).iter().map(|l| l.parent));
         walk(&mut tree, ROOT, A);
         walk(&mut tree, A, B);

@@ -118,9 +118,15 @@ impl Ops {
         let id = self.defer_reply(&mut state, ticket, move |ops, opened| {
             if opened.is_err() {
                 let state = &mut *lock(&ops.state);
-                (state.names.open_parents).cancel(|id| state.inflight.get(id).is_none());
+                state
+                    .names
+                    .open_parents
+                    .cancel(|id| state.inflight.get(id).is_none());
             }
-            let is_cut_off = (lock(&ops.state).names.open_parents).is_below_lost(getattr.ino);
+            let is_cut_off = lock(&ops.state)
+                .names
+                .open_parents
+                .is_below_lost(getattr.ino);
             if is_cut_off {
                 return reply(Err(Errno::ENXIO));
             }
@@ -215,7 +221,8 @@ impl Ops {
         if state.cache_mode == CacheMode::Kernel || parent == new_parent {
             return;
         }
-        let (parent, known) = (new_parent, state.names.name_cache.get(parent, name));
+        let known = state.names.name_cache.get(parent, name);
+        let parent = new_parent;
         if let Some(ino) = known {
             return self.note_move(state, ino, &[parent]);
         }

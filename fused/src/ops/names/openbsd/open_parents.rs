@@ -185,7 +185,7 @@ impl OpenParents {
     }
 
     pub fn tick(&mut self) {
-        if let Some(ticks) = (self.opening.as_mut()).and_then(|it| it.quiet_ticks.as_mut()) {
+        if let Some(ticks) = self.opening.as_mut().and_then(|it| it.quiet_ticks.as_mut()) {
             *ticks = ticks.saturating_add(1);
         }
     }
@@ -201,7 +201,8 @@ impl OpenParents {
         }
         for link in links {
             if let Some(dir) = self.open.get_mut(&link.parent) {
-                (dir.used_at, dir.is_relied_on) = (now, true);
+                dir.used_at = now;
+                dir.is_relied_on = true;
             }
         }
         true
@@ -215,7 +216,9 @@ impl OpenParents {
         });
         // A known finder has had the parent locked, so those of the predecessor are done.
         let is_unknown = link.finder.is_none()
-            && (self.taken_over_at).is_some_and(|at| getattr.began < at + TAKEOVER_TIME);
+            && self
+                .taken_over_at
+                .is_some_and(|at| getattr.began < at + TAKEOVER_TIME);
         let is_blocked_above = |opening: Opening| {
             let mut upward = self.tree.upward(link.parent);
             opening.quiet_ticks >= Some(STUCK_TICKS)
@@ -233,7 +236,8 @@ impl OpenParents {
 
     /// Drops the replies for which `has_timed_out` is true.
     pub fn cancel(&mut self, mut has_timed_out: impl FnMut(ReqId) -> bool) {
-        (self.jobs).retain(|job| !matches!(job, Job::Reply(id, _) if has_timed_out(*id)));
+        self.jobs
+            .retain(|job| !matches!(job, Job::Reply(id, _) if has_timed_out(*id)));
     }
 
     /// Has the kernel learn that `ino` has moved.  `ancestors` runs from a directory with a known
@@ -269,7 +273,8 @@ impl OpenParents {
         } else if !self.is_busy() {
             self.send(Request::Close(dir));
         } else {
-            let (used_at, is_relied_on) = (now, false);
+            let used_at = now;
+            let is_relied_on = false;
             self.open.entry(dir).or_insert(OpenDir {
                 used_at,
                 is_relied_on,
@@ -279,7 +284,8 @@ impl OpenParents {
 
     /// Gives the lookup process its next work, and returns the replies to send at once.
     pub fn advance(&mut self, now: Instant) -> Vec<ReqId> {
-        let (mut ready, mut jobs) = (Vec::new(), std::mem::take(&mut self.jobs));
+        let mut ready = Vec::new();
+        let mut jobs = std::mem::take(&mut self.jobs);
         jobs.retain(|job| match *job {
             Job::Reply(id, getattr)
                 if self.is_below_lost(getattr.ino) || self.admit(getattr, now) =>
@@ -369,7 +375,9 @@ impl OpenParents {
             self.tree.upward(*ino).all(|at| needed.insert(at));
         }
         let is_last = self.open.len() == 1;
-        let idle = (self.open.keys())
+        let idle = self
+            .open
+            .keys()
             .filter(|ino| !needed.contains(ino) && (is_last || **ino != InodeNo::ROOT));
         for ino in Vec::from_iter(idle.copied()) {
             self.close(ino);
@@ -405,7 +413,8 @@ mod tests {
 
     #[test]
     fn ancestors_stay_open_while_a_parent_is_in_use() {
-        let (mut parents, began) = (OpenParents::new(None), Instant::now());
+        let mut parents = OpenParents::new(None);
+        let began = Instant::now();
         for dir in 2..=5 {
             parents.tree.found(InodeNo(dir), InodeNo(dir - 1), 7, began);
         }

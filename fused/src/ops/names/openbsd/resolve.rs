@@ -40,8 +40,10 @@ impl State {
 
 impl Ops {
     pub(in crate::ops::names) fn resolve(&self, lookup: Lookup) {
-        let (caller, at) = (lookup.caller, Dentry::new(lookup.parent, &lookup.name));
-        let (mut state, pid) = (lock(&self.state), caller.pid);
+        let caller = lookup.caller;
+        let at = Dentry::new(lookup.parent, &lookup.name);
+        let mut state = lock(&self.state);
+        let pid = caller.pid;
         if let Err(e) = check_name(at.name) {
             drop(state);
             return (lookup.reply)(Err(lookup_errno(e)));
@@ -81,8 +83,11 @@ impl Ops {
 
     /// Without a barrier, as in snapshots, which never change, the cache or the local state decides.
     fn request_name(&self, lookup: Lookup, has_barrier: bool, deadline: Instant) {
-        let (pid, parent, name) = (lookup.caller.pid, lookup.parent, lookup.name.clone());
-        let (mut state, began) = (lock(&self.state), Instant::now());
+        let pid = lookup.caller.pid;
+        let parent = lookup.parent;
+        let name = lookup.name.clone();
+        let mut state = lock(&self.state);
+        let began = Instant::now();
         let is_verified = has_barrier || state.shows_snapshots;
         let cached = state.cached_name(Dentry::new(parent, &name));
         if let Some(attr) = cached.filter(|_| !has_barrier) {
@@ -91,13 +96,16 @@ impl Ops {
             return (lookup.reply)(self.cached_entry(pid, parent, attr));
         }
         drop(state);
-        let op = match has_barrier {
-            true => FsOp::LookupCurrent { parent, name },
-            false => FsOp::Lookup { parent, name },
+        let op = if has_barrier {
+            FsOp::LookupCurrent { parent, name }
+        } else {
+            FsOp::Lookup { parent, name }
         };
         self.request_until(deadline, lookup.caller.cred, op, move |ops, response| {
-            let (as_of, found) = (response.as_of(), response.result.map(attr_of));
-            let (mut state, at) = (lock(&ops.state), Dentry::new(parent, &lookup.name));
+            let as_of = response.as_of();
+            let found = response.result.map(attr_of);
+            let mut state = lock(&ops.state);
+            let at = Dentry::new(parent, &lookup.name);
             state.note_walk_wait(pid, began);
             let is_missing = found == Err(FsError::NotFound);
             if is_missing {
@@ -140,11 +148,16 @@ impl Ops {
     /// The file that it deletes loses its pin, so that its space is free at once.  The kernel has
     /// that file locked, so no other call is about to open it.
     pub(in crate::ops) fn end_lookups(&self, pid: u32, op: &FsOp) {
-        let (mut state, mut last) = (lock(&self.state), None);
+        let mut state = lock(&self.state);
+        let mut last = None;
         for (parent, name) in op.edit().names() {
             last = state.names.name_cache.get(parent, name);
             if let Some(ino) = last {
-                (state.names.open_parents.tree).note_arrival(ino, pid, Instant::now());
+                state
+                    .names
+                    .open_parents
+                    .tree
+                    .note_arrival(ino, pid, Instant::now());
             }
         }
         let unpinned = last.filter(|ino| state.names.unpin(*ino));

@@ -63,7 +63,9 @@ pub fn record_bytes(len: u64) -> u64 {
 
 /// The most disk space that the contents of `file` take in a record.  Stops when it `is_obsolete`.
 pub fn data_bytes(file: &File, is_obsolete: impl Fn() -> bool) -> io::Result<u64> {
-    let (len, mut bytes, mut is_after_hole) = (file.metadata()?.len(), 0, false);
+    let len = file.metadata()?.len();
+    let mut bytes = 0;
+    let mut is_after_hole = false;
     for at in (0..len).step_by(STEP as usize) {
         if is_obsolete() {
             break;
@@ -71,10 +73,12 @@ pub fn data_bytes(file: &File, is_obsolete: impl Fn() -> bool) -> io::Result<u64
         read_range(file, at..len.min(at + STEP), |piece| {
             let is_hole = is_zeros(piece);
             // A record is not aligned, so each hole can cost a block.
-            bytes += match is_hole {
-                true if is_after_hole => 0,
-                true => ALIGN,
-                false => piece.len() as u64,
+            bytes += if !is_hole {
+                piece.len() as u64
+            } else if is_after_hole {
+                0
+            } else {
+                ALIGN
             };
             is_after_hole = is_hole;
             Ok(())
@@ -116,7 +120,8 @@ impl Journal {
             list.push((name.to_owned(), metadata.map_or(REMOVED, |m| m.len())));
         }
         let encoded = postcard::to_stdvec(&list).map_err(io::Error::other)?;
-        let (mut at, mut crc) = (self.len, crc32c(&self.id.to_le_bytes()));
+        let mut at = self.len;
+        let mut crc = crc32c(&self.id.to_le_bytes());
         let mut write = |bytes: &[u8]| {
             if is_obsolete() {
                 return Err(io::Error::other("journal is obsolete"));
@@ -143,9 +148,10 @@ impl Journal {
 
 /// Writes to a part of a file that is still a hole, or beyond its end.
 fn write_unless_zeros(file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
-    match is_zeros(bytes) {
-        true => Ok(()),
-        false => file.write_all_at(bytes, at),
+    if is_zeros(bytes) {
+        Ok(())
+    } else {
+        file.write_all_at(bytes, at)
     }
 }
 
@@ -201,7 +207,8 @@ fn read_record(file: &File, id: Id, start: u64) -> io::Result<Option<(Vec<Saved>
         let Some(end) = fits(at, if is_removed { 0 } else { len }) else {
             return Ok(None);
         };
-        let (journal, contents) = (id, at..end);
+        let journal = id;
+        let contents = at..end;
         files.push(Saved {
             name,
             journal,
@@ -274,7 +281,8 @@ impl Findings {
             }
         }
         // Only the last record of a file counts.
-        let (lost, mut seen) = (&mut found.lost, BTreeSet::new());
+        let lost = &mut found.lost;
+        let mut seen = BTreeSet::new();
         lost.reverse();
         lost.retain(|saved| seen.insert(saved.name.clone()) && !saved.is_removed);
         lost.reverse();
@@ -283,7 +291,8 @@ impl Findings {
 
     fn read(&mut self, root: &Path, id: Id) -> io::Result<()> {
         let name = format!("{DIR}/{PREFIX}{id:016x}");
-        let (file, mut at) = (read_retrying(&name, || File::open(path(root, id)))?, 0);
+        let file = read_retrying(&name, || File::open(path(root, id)))?;
+        let mut at = 0;
         while let Some((files, next)) = read_retrying(&name, || read_record(&file, id, at))? {
             for saved in files {
                 let is_name = |part| matches!(part, Component::Normal(_));
@@ -322,16 +331,15 @@ pub fn restore(root: &Path) -> io::Result<Findings> {
 
 /// Creates a file atomically and durably, with holes for long runs of zeros.
 fn restore_file(root: &Path, saved: &Saved) -> io::Result<()> {
-    let (journal, to) = (
-        File::open(path(root, saved.journal))?,
-        root.join(&saved.name),
-    );
+    let journal = File::open(path(root, saved.journal))?;
+    let to = root.join(&saved.name);
     let dir = to.parent().unwrap_or(root);
     fs::create_dir_all(dir)?;
     let mut new = to.clone().into_os_string();
     new.push(".new");
     ignore_missing(fs::remove_file(&new))?;
-    let (file, mut at) = (File::create_new(&new)?, 0);
+    let file = File::create_new(&new)?;
+    let mut at = 0;
     read_range(&journal, saved.contents.clone(), |bytes| {
         write_unless_zeros(&file, bytes, at)?;
         at += bytes.len() as u64;
@@ -361,7 +369,8 @@ mod tests {
     fn journaled(test: &str, files: &[(&str, &[u8])]) -> (PathBuf, Journal) {
         let root = std::env::temp_dir().join(format!("dfsd-{test}-{}", std::process::id()));
         fs::create_dir_all(root.join(DIR)).unwrap();
-        let (id, file) = (1, File::create_new(path(&root, 1)).unwrap());
+        let id = 1;
+        let file = File::create_new(path(&root, 1)).unwrap();
         let mut journal = Journal { id, file, len: 0 };
         for (name, bytes) in files {
             fs::write(root.join("source"), bytes).unwrap();
@@ -380,7 +389,8 @@ mod tests {
     #[test]
     fn removals_count_in_order_and_an_obsolete_record_is_abandoned() {
         let (root, mut journal) = journaled("removed", &[("a", b"a")]);
-        let (a, source) = (root.join("a"), File::open(root.join("source")).unwrap());
+        let a = root.join("a");
+        let source = File::open(root.join("source")).unwrap();
         for (file, lost) in [(None, 0), (Some(&source), 1)] {
             journal.append(&root, &[(&a, file)], || false).unwrap();
             assert_eq!(count_lost(&root), lost);
@@ -404,7 +414,9 @@ mod tests {
     #[test]
     fn the_space_for_a_sparse_file_is_that_of_its_data() {
         let mut sparse = vec![0; 8 << 20];
-        (sparse[0], sparse[3 << 20], sparse[(8 << 20) - 1]) = (1, 1, 1);
+        sparse[0] = 1;
+        sparse[3 << 20] = 1;
+        sparse[(8 << 20) - 1] = 1;
         let (root, _) = journaled("sparse", &[("a", &sparse)]);
         let file = File::open(root.join("source")).unwrap();
         let needed = record_bytes(data_bytes(&file, || false).unwrap());

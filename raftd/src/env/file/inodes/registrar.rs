@@ -83,7 +83,8 @@ impl Registration {
             return Ok((Registration(None), super::settle(root)?));
         }
         let found = journal::restore(root)?;
-        let (ids, unreadable) = (found.readable, found.unreadable);
+        let ids = found.readable;
+        let unreadable = found.unreadable;
         let next_id = match ids.last().max(unreadable.last().map(|journal| &journal.id)) {
             Some(last) => last.saturating_add(1),
             None => random_u64()? / 2,
@@ -137,7 +138,8 @@ impl Ticket {
     /// Waits for at most `limit`, and returns whether the ticket is complete.
     pub fn wait_timeout(&self, limit: Duration) -> bool {
         if let Some((registrar, round)) = &self.0 {
-            let (state, changed) = (registrar.state.lock(), &registrar.changed);
+            let state = registrar.state.lock();
+            let changed = &registrar.changed;
             drop(changed.wait_timeout_while(state, limit, |state| state.completed < *round));
         }
         self.is_complete()

@@ -204,7 +204,8 @@ impl HeldLease {
         };
         let mut state = self.state.lock();
         state.caches.last_local += 1;
-        let (held, number) = (self.clone(), state.caches.last_local);
+        let held = self.clone();
+        let number = state.caches.last_local;
         state.caches.local.insert(number, change);
         drop(state);
         self.change_began.notify_one();
@@ -218,7 +219,9 @@ impl HeldLease {
     /// no change is pending.  A change is left out if the set would then cover all inodes.  That
     /// includes transactions: the leader can postpone them, and their second attempt meets no backlog.
     pub fn slow_changes(&self, age: Duration) -> Option<InodeSet> {
-        let (state, now, mut slow) = (self.state.lock(), now(), InodeSet::default());
+        let state = self.state.lock();
+        let now = now();
+        let mut slow = InodeSet::default();
         let changes = state.caches.local.values();
         for change in changes.take_while(|it| it.began + age <= now) {
             let mut wider = slow.clone();

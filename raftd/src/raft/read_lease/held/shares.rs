@@ -53,7 +53,8 @@ impl Shares {
         let passed = now.saturating_sub(self.since).as_secs();
         if passed > 0 {
             self.was_read_heavy = passed == 1 && self.reads >= READ_HEAVY;
-            (self.reads, self.since) = (0, now);
+            self.reads = 0;
+            self.since = now;
         }
         self.reads = self.reads.saturating_add(1);
     }
@@ -75,7 +76,9 @@ impl HeldLease {
     /// its index is above `applied`.
     pub fn share(&self, client: u64, applied: u64) -> Option<SharedLease> {
         let state = &mut *self.state.lock();
-        let (number, until, pipes) = (state.number, state.contents_until, &mut state.shares.pipes);
+        let number = state.number;
+        let until = state.contents_until;
+        let pipes = &mut state.shares.pipes;
         let has_share = pipes.get(&client).is_some_and(|(of, _)| *of == number);
         if has_share || until <= now() || state.except.contents.is_all() || state.index > applied {
             return None;

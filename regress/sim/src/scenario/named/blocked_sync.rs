@@ -107,7 +107,8 @@ pub(super) fn expect_in_snapshot(cluster: &Cluster, ino: InodeNo) {
                 fail!("damage: no snapshot");
             };
             let ino = join_ino(split_ino(snapshot.root).0, ino);
-            let (offset, size) = (OFFSET, BLOCK as u32);
+            let offset = OFFSET;
+            let size = BLOCK as u32;
             call(FsOp::Read { ino, offset, size })
         })
     });
@@ -168,7 +169,8 @@ fn copy_after_upgrade_during_blocked_sync() {
     take_snapshot(&cluster);
     file.expect_readable(1);
     let stop = cluster.inject(Down(1, Stop));
-    let (dir, conf) = (disk::remount(1), cluster.node(1).host.conf());
+    let dir = disk::remount(1);
+    let conf = cluster.node(1).host.conf();
     let (mut ours, theirs) = UnixStream::pair().expect("socketpair");
     process::spawn(1, theirs.into(), move |_socket| {
         _ = fs::remove_dir_all(dir.join("spare"));
@@ -305,11 +307,13 @@ fn large_resync_during_blocked_sync() {
         return cluster.finish();
     }
     let stop = cluster.inject(Down(1, Stop));
-    let (dir, conf) = (disk::remount(1), cluster.node(1).host.conf());
+    let dir = disk::remount(1);
+    let conf = cluster.node(1).host.conf();
     let (mut ours, theirs) = UnixStream::pair().expect("socketpair");
     process::spawn(1, theirs.into(), move |_socket| {
         let store = open_store(&dir, &conf, 64, None);
-        let (data, mut synced) = (store.data(), Default::default());
+        let data = store.data();
+        let mut synced = Default::default();
         let inodes = Vec::from_iter((0..=FILES).map(|n| InodeNo((1 << 20) + n)));
         for batch in [&inodes[..1], &inodes[1..]] {
             for ino in batch {
@@ -349,7 +353,9 @@ fn second_resync_during_blocked_sync() {
     removed.expect_readable(host);
 
     let stop = cluster.inject(Down(host, Stop));
-    let (leader, parent, name) = (cluster.leader(), InodeNo::ROOT, "removed".into());
+    let leader = cluster.leader();
+    let parent = InodeNo::ROOT;
+    let name = "removed".into();
     _ = call(&cluster, leader, FsOp::Unlink { parent, name }, Vec::new());
     let exists = |host| {
         ["", ".sums"]

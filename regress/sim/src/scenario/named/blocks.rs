@@ -88,10 +88,10 @@ fn scrub_across_restarts() {
     let restart = || cluster.heal(cluster.inject(Down(1, Kill)));
     let stop = cluster.inject(Down(1, Stop));
     // An extent takes a second, so no run of raftd reads the whole file.
-    cluster
-        .node(1)
-        .host
-        .edit_conf(|conf| (conf.scrub_rate, conf.scrub_interval) = (1 << 20, secs(200)));
+    cluster.node(1).host.edit_conf(|conf| {
+        conf.scrub_rate = 1 << 20;
+        conf.scrub_interval = secs(200);
+    });
     sleep(secs(200));
     // The first may be a pass that the stop has interrupted.
     let passes = SCRUB_PASSES.get();
@@ -103,7 +103,8 @@ fn scrub_across_restarts() {
         }
     };
     run(14);
-    let (count, bytes) = (SCRUB_PASSES.get() - passes, SCRUB_BYTES.get());
+    let count = SCRUB_PASSES.get() - passes;
+    let bytes = SCRUB_BYTES.get();
     run(3);
     if !(1..=2).contains(&count) || SCRUB_BYTES.get() != bytes {
         fail!("scenario: {count} passes, or the scrub has not ended");
@@ -172,7 +173,8 @@ fn backup_waits_for_unverified_copy() {
     file.set_checksum(2, BAD);
     stops.into_iter().for_each(|stop| cluster.heal(stop));
     cluster.retry("commit", || cluster.node(2).commit());
-    let (host, ino) = (cluster.node(2).host.clone(), file.ino);
+    let host = cluster.node(2).host.clone();
+    let ino = file.ino;
     let backup = host.clone().spawn("backup", move || {
         Client::with_dfsctl(&host, secs(30), |client| {
             let call = |op| client.wait(client.start(op));
@@ -181,7 +183,8 @@ fn backup_waits_for_unverified_copy() {
                 fail!("damage: no snapshot");
             };
             let ino = join_ino(split_ino(snapshot.root).0, ino);
-            let (offset, size) = (OFFSET, BLOCK as u32);
+            let offset = OFFSET;
+            let size = BLOCK as u32;
             call(FsOp::Read { ino, offset, size })
         })
     });
@@ -194,7 +197,8 @@ fn backup_waits_for_unverified_copy() {
 /// dfsctl verify reports the data of a file, and of its snapshot, that no peer can supply.
 fn verify_lost_copy() {
     let cluster = Cluster::form(Layout::static_peers(1));
-    let (file, node) = (TestFile::create(&cluster, "file"), cluster.node(1));
+    let file = TestFile::create(&cluster, "file");
+    let node = cluster.node(1);
     let take = CtlReq::TakeSnapshot("backup".into());
     cluster.retry("snapshot", || node.command(take.clone()));
     let stop = cluster.inject(Down(1, Stop));

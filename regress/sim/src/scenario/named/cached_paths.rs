@@ -78,7 +78,8 @@ impl Test {
         let cluster = Cluster::form(Layout::static_peers(3));
         cluster.workload.finish(&[]);
         let leader = cluster.leader();
-        let (follower, reader) = (leader % 3 + 1, add_mount(&cluster, (leader + 1) % 3 + 1, 2));
+        let follower = leader % 3 + 1;
+        let reader = add_mount(&cluster, (leader + 1) % 3 + 1, 2);
         let dirs = ["a", "b"].map(|name| {
             let made = call_mount(&reader, mkdir(InodeNo::ROOT, name.into()));
             let dir = attr_of(made.expect("mkdir").0).ino;
@@ -114,7 +115,8 @@ impl Test {
 
     /// Looks up the file in `parent`.  Returns whether the kernel then has a TTL for it.
     fn look_up(&self, parent: InodeNo) -> bool {
-        let (mount, name) = (self.reader.clone(), Vec::from("file"));
+        let mount = self.reader.clone();
+        let name = Vec::from("file");
         let read = move || {
             let key = Key::Name(parent, name.clone());
             let found = mount.call_through_kernel(FsOp::LookupLeased { parent, name });
@@ -154,7 +156,9 @@ impl Test {
 
 fn cache_path_moved_by_own_step() {
     let test = Test::new();
-    let (from, to, exchange) = (TreePath("/a".into()), TreePath("/b".into()), true);
+    let from = TreePath("/a".into());
+    let to = TreePath("/b".into());
+    let exchange = true;
     let steps = vec![Step::Rename { from, to, exchange }, removal()];
     test.await_ttl(test.dirs[1]);
     let writer = test.start(test.follower, transaction(steps));
@@ -196,7 +200,8 @@ fn cache_path_moved_after_narrowing() {
 /// Until it has applied the log of its predecessor, a leader must assume an exchange in it.
 fn cache_path_resolved_by_new_leader() {
     let test = Test::new();
-    let (cluster, id) = (&test.cluster, test.cluster.node(test.follower).state().id);
+    let cluster = &test.cluster;
+    let id = test.cluster.node(test.follower).state().id;
     cluster.inject(SlowDisk(test.follower, ms(100)));
     // The transaction arrives during the election, which the disk prolongs.
     let writer = test.start_after(ms(100), test.follower, transaction(vec![removal()]));

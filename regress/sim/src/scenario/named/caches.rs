@@ -161,7 +161,8 @@ impl Test {
             if !self.gets_ttls(holder) {
                 fail!("cache: {change:?}: no TTLs before the change");
             }
-            let (start, changing) = (now(), self.start_change(writer, change));
+            let start = now();
+            let changing = self.start_change(writer, change);
             while self.gets_ttls(holder) && !changing.is_finished() {}
             if changing.is_finished() {
                 fail!("cache: {change:?}: did not wait for the holder");
@@ -183,10 +184,8 @@ impl Test {
 
     /// Whether a kernel with an empty cache gets TTLs for both paths on `host`.
     fn gets_ttls(&self, host: usize) -> bool {
-        let (workload, mount) = (
-            self.cluster.workload.clone(),
-            self.writers[host - 1].clone(),
-        );
+        let workload = self.cluster.workload.clone();
+        let mount = self.writers[host - 1].clone();
         *mount.kernel_cache() = KernelCache::default();
         let read = move || workload.read_cached(&mount);
         let probe = self.cluster.node(host).host.spawn("probe", read);
@@ -200,11 +199,10 @@ impl Test {
     fn while_reading<T>(&self, holder: usize, action: impl FnOnce() -> T) -> T {
         let [has_ttls, is_over] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
         let reader = self.cluster.node(holder).host.spawn("reader", {
-            let (workload, mount) = (
-                self.cluster.workload.clone(),
-                self.readers[holder - 1].clone(),
-            );
-            let (has_ttls, is_over) = (has_ttls.clone(), is_over.clone());
+            let workload = self.cluster.workload.clone();
+            let mount = self.readers[holder - 1].clone();
+            let has_ttls = has_ttls.clone();
+            let is_over = is_over.clone();
             move || {
                 while !is_over.load(Relaxed) {
                     has_ttls.store(workload.read_cached(&mount) == Ok(true), Relaxed);
@@ -226,10 +224,8 @@ impl Test {
     }
 
     fn start_change(&self, host: usize, change: CacheChange) -> JoinHandle<Result<(), Error>> {
-        let (workload, mount) = (
-            self.cluster.workload.clone(),
-            self.writers[host - 1].clone(),
-        );
+        let workload = self.cluster.workload.clone();
+        let mount = self.writers[host - 1].clone();
         let run = move || workload.change_cached(&mount, change);
         self.cluster.node(host).host.spawn("writer", run)
     }
@@ -322,7 +318,8 @@ fn cache_slow_holder_delays_one_change() {
         let (holder, writer) = *pick(&[(leader, a), (a, leader), (a, b)]);
         let bystander = &test.readers[writer - 1];
         test.narrowing_round(change, holder, writer, |_| {
-            let (start, name) = (now(), format!("{change:?}"));
+            let start = now();
+            let name = format!("{change:?}");
             call_mount(bystander, mkdir(InodeNo::ROOT, name.into())).expect("mkdir");
             check_wait(change, now() - start, Duration::ZERO);
         });
@@ -335,7 +332,8 @@ fn cache_slow_holder_and_distant_leader() {
         test.add_distance(writer);
         let bystander = &test.readers[writer - 1];
         test.narrowing_round(change, *pick(&[leader, other]), writer, |_| {
-            let (start, name) = (now(), format!("{change:?}"));
+            let start = now();
+            let name = format!("{change:?}");
             call_mount(bystander, mkdir(InodeNo::ROOT, name.into())).expect("mkdir");
             check_wait(change, now() - start, 8 * DISTANCE);
         });
@@ -391,7 +389,8 @@ fn cache_second_mount() {
 
 /// The mode of `ino` as the kernel of `mount` sees it, and whether it then has a TTL for that.
 fn read_mode(mount: &Arc<Client>, ino: InodeNo) -> (u64, bool) {
-    let (host, mount) = (mount.host.clone(), mount.clone());
+    let host = mount.host.clone();
+    let mount = mount.clone();
     let read = move || {
         let cached = || mount.kernel_cache().get(&Key::Mode(ino));
         let mode = cached().unwrap_or_else(|| {
@@ -429,7 +428,8 @@ fn cache_slow_holder_and_distant_import() {
     let cluster = Cluster::form(Layout::static_peers(3));
     cluster.workload.finish(&[]);
     let leader = cluster.leader();
-    let (writer, holder) = (leader % 3 + 1, *pick(&[leader, (leader + 1) % 3 + 1]));
+    let writer = leader % 3 + 1;
+    let holder = *pick(&[leader, (leader + 1) % 3 + 1]);
     let [bystander, reader] = [writer, holder].map(|host| add_mount(&cluster, host, 2));
     let new_dir = |name: String| call_mount(&bystander, mkdir(InodeNo::ROOT, name.into()));
     // The leader excludes inodes in blocks of 256, and the root is to be in another.
@@ -437,7 +437,8 @@ fn cache_slow_holder_and_distant_import() {
     let dir = attr_of(new_dir("import".into()).expect("mkdir").0).ino;
     cluster.inject(Delay(around(writer), DISTANCE));
     sleep(secs(5));
-    let (host, holder) = (bystander.host.clone(), reader.clone());
+    let host = bystander.host.clone();
+    let holder = reader.clone();
     let import = move |dfsctl: &Arc<Client>| {
         for mount in [dfsctl, &holder] {
             call_mount(mount, walk(InodeNo::ROOT, "import"))?;
@@ -453,7 +454,7 @@ fn cache_slow_holder_and_distant_import() {
         );
         Ok(now() - start)
     };
-    let importing = (bystander.host).spawn("import", move || {
+    let importing = bystander.host.spawn("import", move || {
         Client::with_dfsctl(&host, secs(5), import)
     });
     for number in (0..).take_while(|_| !importing.is_finished()) {
@@ -471,7 +472,8 @@ fn cache_slow_holder_and_distant_import() {
     reader.kernel_cache().recall_delay = Duration::ZERO;
     let start = now();
     await_that("TTL", || read_mode(&reader, InodeNo::ROOT).1);
-    let (waited, (mode, _)) = (now() - start, read_mode(&reader, dir));
+    let waited = now() - start;
+    let (mode, _) = read_mode(&reader, dir);
     if mode != 0o711 || waited > RECALL_TIME + CHANGE_TIME {
         fail!("cache: after the import: mode {mode:o}, TTL for the root after {waited:?}");
     }
@@ -487,7 +489,8 @@ fn cache_change_behind_backlog() {
     let cluster = Cluster::form(Layout::static_peers(3));
     cluster.workload.finish(&[]);
     let leader = cluster.leader();
-    let (writer, holder) = (leader % 3 + 1, *pick(&[leader, (leader + 1) % 3 + 1]));
+    let writer = leader % 3 + 1;
+    let holder = *pick(&[leader, (leader + 1) % 3 + 1]);
     let [mount, reader] = [writer, holder].map(|host| add_mount(&cluster, host, 2));
     let made = call_mount(&mount, mkdir(InodeNo::ROOT, "served".into()));
     let dir = attr_of(made.expect("mkdir").0).ino;
@@ -505,16 +508,19 @@ fn cache_change_behind_backlog() {
             dfsctl.send(op, data, ChannelKind::Control)
         }));
         pipeline(dfsctl, [chmod(dir, 0o700)].into_iter());
-        (writes.into_iter()).try_for_each(|it| dfsctl.wait(it).map(drop))
+        writes
+            .into_iter()
+            .try_for_each(|it| dfsctl.wait(it).map(drop))
     };
     let host = mount.host.clone();
-    let importing = (mount.host).spawn("import", move || {
+    let importing = mount.host.spawn("import", move || {
         Client::with_dfsctl(&host, secs(30), import)
     });
     await_that("recall", || !read_mode(&reader, dir).1);
     let announced = now();
     while now() < announced + FORGOTTEN {
-        let (state, waited) = (read_mode(&reader, dir), now() - announced);
+        let state = read_mode(&reader, dir);
+        let waited = now() - announced;
         if state != (0o755, false) {
             fail!("cache: mode and TTL are {state:?}, {waited:?} after the announcement");
         }

@@ -148,10 +148,8 @@ fn zero_page_size() {
     let cluster = Cluster::form(Layout::static_peers(3));
     let host = cluster.leader() % 3 + 1;
     let stop = cluster.inject(Down(host, Stop));
-    let (node, path) = (
-        cluster.node(host),
-        data_directory(host).join("meta/data.mdb"),
-    );
+    let node = cluster.node(host);
+    let path = data_directory(host).join("meta/data.mdb");
     let mut bytes = fs::read(&path).expect("database");
     bytes[40..44].fill(0);
     fs::write(path, bytes).expect("database");
@@ -236,8 +234,10 @@ fn outage_during_database_compaction() {
         cluster.retry("attribute", attempt).1
     };
     let set = |ino, value: &[u8]| {
-        let (name, len) = (b"user.a".into(), value.len() as u32);
-        let (how, owner) = (XattrMode::Any, None);
+        let name = b"user.a".into();
+        let len = value.len() as u32;
+        let how = XattrMode::Any;
+        let owner = None;
         must(
             FsOp::Setxattr {
                 ino,
@@ -391,7 +391,8 @@ fn garbage_behind_append() {
     file.expect_readable(1);
     // Without sync(2) there is no checkpoint, so both writes are replayed.
     block_sync(1, true);
-    let (ino, offset) = (file.ino, OFFSET + BLOCK);
+    let ino = file.ino;
+    let offset = OFFSET + BLOCK;
     for (offset, byte) in [(offset, 0), (offset + BLOCK - 1, BYTE)] {
         call(&cluster, 1, write_byte(ino, offset), vec![byte]).expect("write");
     }
@@ -413,7 +414,8 @@ fn garbage_behind_append() {
 /// On OpenBSD, fills a range of a backing file or checksum file as a power loss can.
 fn leave_garbage(file: &TestFile<'_>, host: usize, suffix: &str, offset: u64, len: u64) {
     if !orders_allocation() {
-        let (path, garbage) = (file.path(host, suffix), vec![0xff; len as usize]);
+        let path = file.path(host, suffix);
+        let garbage = vec![0xff; len as usize];
         let opened = fs::File::options().write(true).open(&path).expect("open");
         opened.write_all_at(&garbage, offset).expect("write");
         disk::persist(host, &path);
@@ -444,7 +446,8 @@ fn interrupt_write<T>(
     let last = offset + BLOCK - 1;
     let write = write_byte(file.ino, last);
     let slow = cluster.inject(SlowDisk(1, ms(100)));
-    let (host, writer) = (cluster.node(1).host.clone(), cluster.clone());
+    let host = cluster.node(1).host.clone();
+    let writer = cluster.clone();
     let writer = host.spawn("writer", move || call(&writer, 1, write, vec![BYTE]));
     let has_byte = |bytes: Vec<u8>| bytes.get(last as usize) == Some(&BYTE);
     await_that("write", || fs::read(file.path(1, "")).is_ok_and(has_byte));
@@ -488,7 +491,8 @@ fn export_with_uncommitted_atime() {
     let ino = TestFile::create(&cluster, "file").ino;
     let leader = cluster.node(cluster.leader());
     let mount = cluster.workload.mount(&leader.host).expect("mount");
-    let (parent, name) = (InodeNo::ROOT, "file".into());
+    let parent = InodeNo::ROOT;
+    let name = "file".into();
     let lookup = mount.start(FsOp::Lookup { parent, name });
     mount.wait(lookup).expect("lookup");
     _ = mount.start(FsOp::Accessed { ino });

@@ -130,9 +130,12 @@ fn catch_up(sync_delay: Duration) {
     block_sync(3, !sync_delay.is_zero());
     sleep(sync_delay);
     block_sync(3, false);
-    cluster.retry("catch-up", || match cluster.node(3).is_current() {
-        true => Ok(()),
-        false => Err("host 3 is behind".into()),
+    cluster.retry("catch-up", || {
+        if cluster.node(3).is_current() {
+            Ok(())
+        } else {
+            Err("host 3 is behind".into())
+        }
     });
     cluster.finish();
 }

@@ -86,9 +86,11 @@ fn proposals_share_a_round() {
     }
     for second in [local, remote] {
         check_samples("a proposal was logged during a round", || {
-            let (before, first) = (log().last, first.start_setattr());
+            let before = log().last;
+            let first = first.start_setattr();
             await_that("entry", || log().last > before);
-            let (last, second) = (log().last, second.start_setattr());
+            let last = log().last;
+            let second = second.start_setattr();
             sleep(ms(3));
             let is_held = log().last == last;
             first.join().unwrap();
@@ -114,7 +116,8 @@ fn delayed_write_is_sent() {
                 kill_priv: KillPriv::No,
                 sync: false,
             };
-            let (before, writing) = (last(), writer.start(op, vec![1]));
+            let before = last();
+            let writing = writer.start(op, vec![1]);
             sleep(ms(10));
             let is_logged = last() > before;
             writing.join().unwrap();

@@ -103,7 +103,8 @@ fn leader_reachable_on_one_link() {
 /// connect to that candidate.
 fn unreachable_successor() {
     let cluster = Cluster::form(Layout::tokens(2).with(Witness).with(Learner));
-    let (leader, learner) = (cluster.leader(), 4);
+    let leader = cluster.leader();
+    let learner = 4;
     let successor = 3 - leader;
     with_wrong_address(&cluster, successor, || {
         cluster.inject(Reset(successor, learner));
@@ -122,8 +123,11 @@ fn unreachable_successor() {
 /// An unreachable leader does not transfer to a voter that would need its vote.
 fn unreachable_leader_of_two() {
     let cluster = Cluster::form(Layout::tokens(2).with(Learner));
-    let (leader, learner) = (cluster.node(cluster.leader()), 3);
-    let (host, node, right) = (leader.index(), leader.state().id, leader.host.addr());
+    let leader = cluster.node(cluster.leader());
+    let learner = 3;
+    let host = leader.index();
+    let node = leader.state().id;
+    let right = leader.host.addr();
     let set = |addr| leader.command(CtlReq::SetAddress { node, addr });
     cluster.retry("address", || set(SocketAddr::new(right.ip(), 1)));
     cluster.work(ms(500));
@@ -137,7 +141,8 @@ fn unreachable_leader_of_two() {
 /// Runs `test` while the member table has a wrong port for `host`.  Open connections remain.
 pub fn with_wrong_address(cluster: &Cluster, host: usize, test: impl FnOnce()) {
     let member = cluster.node(host);
-    let (node, right) = (member.state().id, member.host.addr());
+    let node = member.state().id;
+    let right = member.host.addr();
     let set = |addr| {
         let other = cluster.any_member()?;
         other.command(CtlReq::SetAddress { node, addr })
@@ -159,7 +164,8 @@ fn demoted_leader() {
     // Without the third node, the leader can neither commit the new configuration nor be elected.
     let links = between(&[leader.index()], &[demoted.index() % 3 + 1]);
     let cut = cluster.inject(Cut(links));
-    let (node, votes) = (demoted.state().id, false);
+    let node = demoted.state().id;
+    let votes = false;
     _ = leader.query(CtlReq::SetVoter { node, votes }, ms(400));
     cluster.inject(KillRaftd(leader.index()));
     cluster.work(secs(5));
@@ -199,7 +205,8 @@ fn unhealthy_voter_has_newest_log() {
 fn stalled_leader_with_witness() {
     let cluster = Cluster::form(Layout::tokens(2).with(Witness));
     let leader = cluster.node(cluster.leader());
-    let (host, other) = (leader.index(), 3 - leader.index());
+    let host = leader.index();
+    let other = 3 - leader.index();
     cluster.inject(Cut(between(&[host], &[other])));
     sleep(secs(2));
     cluster.inject(FullDisk(host, 0));

@@ -72,7 +72,8 @@ fn lock_files(cluster: &Cluster) -> (usize, [Arc<Client>; 2], [InodeNo; 4]) {
     await_that("leases", || holder.has_lease() && rival.has_lease());
     let files = ["idle", "asked", "awaited", "tested"].map(|name| {
         let created = call_mount(&holder, create(InodeNo::ROOT, name.into()));
-        let (ino, name) = (attr_of(created.expect("create").0).ino, name.into());
+        let ino = attr_of(created.expect("create").0).ino;
+        let name = name.into();
         let parent = InodeNo::ROOT;
         call_mount(&rival, FsOp::Lookup { parent, name }).expect("lookup");
         lock(&holder, ino, false).expect("lock");
@@ -125,9 +126,10 @@ fn locks_outlast_an_outage_of_all_nodes() {
     let cluster = Cluster::form(Layout::static_peers(3));
     let (_, [holder, rival], files) = lock_files(&cluster);
     for host in 1..=3 {
-        cluster.inject(match chance(0.5) {
-            true => Cut(around(host)),
-            false => Pause(host, secs(20)),
+        cluster.inject(if chance(0.5) {
+            Cut(around(host))
+        } else {
+            Pause(host, secs(20))
         });
     }
     sleep(secs(21));

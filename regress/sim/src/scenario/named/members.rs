@@ -52,7 +52,8 @@ fn token_of_lagging_node() {
     let cluster = Cluster::form(Layout::tokens(3));
     let leader = cluster.node(cluster.leader());
     let issuer = cluster.node(leader.index() % 3 + 1);
-    let (node, right) = (issuer.state().id, issuer.host.addr());
+    let node = issuer.state().id;
+    let right = issuer.host.addr();
     let set = |addr| leader.command(CtlReq::SetAddress { node, addr });
     cluster.retry("address", || set(SocketAddr::new(right.ip(), 1)));
     cluster.retry("commit", || issuer.commit());
@@ -101,7 +102,8 @@ fn missed_turnover() {
     let cluster = Cluster::form(Layout::tokens(3));
     let absence = cluster.inject(Down(1, Stop));
     for old in [2, 3, 4] {
-        let (old, new) = (cluster.node(old), cluster.add_host(Voter));
+        let old = cluster.node(old);
+        let new = cluster.add_host(Voter);
         new.host.edit_conf(|conf| conf.log_limit = 1);
         cluster.join(&new, Voter, &old);
         cluster.leave(&old);
@@ -122,7 +124,9 @@ fn missed_turnover() {
 /// A node keeps its copy while its only possible source is a witness that joined in its absence.
 fn missed_witness() {
     let cluster = Cluster::form(Layout::tokens(2));
-    let (first, second, third) = (cluster.node(1), cluster.node(2), cluster.add_host(Voter));
+    let first = cluster.node(1);
+    let second = cluster.node(2);
+    let third = cluster.add_host(Voter);
     third.host.edit_conf(|conf| conf.log_limit = 1);
     cluster.join(&third, Voter, &second);
     let missed = cluster.retry("log", || first.log()).last;
@@ -162,7 +166,8 @@ fn missed_replacements() {
 /// A forced recovery ends a replacement, whether or not the new disk has connected yet.
 fn recovery_during_replacement() {
     let cluster = Cluster::form(Layout::static_peers(3));
-    let (replaced, helper) = (cluster.node(3), cluster.node(1));
+    let replaced = cluster.node(3);
+    let helper = cluster.node(1);
     cluster.finish();
     let id = replaced.state().id;
     wipe(&replaced);
@@ -200,7 +205,8 @@ fn damage_lock_holder(cluster: &Cluster, node: &Node) {
     cluster.retry("lock", || {
         cluster.workload.hold_lock(&node.host, secs(8));
         sleep(ms(100));
-        let (locks, id) = (node.locks()?, node.state().id);
+        let locks = node.locks()?;
+        let id = node.state().id;
         let is_held = locks.iter().any(|lock| lock.held && lock.node == id);
         is_held.then_some(()).ok_or("not granted".into())
     });
@@ -237,9 +243,10 @@ fn rekey(cluster: &Cluster, host: usize) {
 
 /// A member of any role returns by itself if it or the leader crashes during dfsctl rekey.
 fn interrupted_rekeys() {
-    let cluster = Cluster::form(match chance(0.2) {
-        true => Layout::tokens(1),
-        false => Layout::tokens(2).with(Witness).with(Learner),
+    let cluster = Cluster::form(if chance(0.2) {
+        Layout::tokens(1)
+    } else {
+        Layout::tokens(2).with(Witness).with(Learner)
     });
     for host in cluster.hosts() {
         let victim = if chance(0.7) { host } else { cluster.leader() };

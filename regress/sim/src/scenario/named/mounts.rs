@@ -44,7 +44,8 @@ pub const SCENARIOS: &[Scenario] = scenarios![
 ];
 
 pub fn call_mount(mount: &Arc<Client>, op: FsOp) -> Reply {
-    let (host, mount) = (mount.host.clone(), mount.clone());
+    let host = mount.host.clone();
+    let mount = mount.clone();
     let caller = host.spawn("caller", move || mount.wait(mount.start(op)));
     caller.join().unwrap()
 }
@@ -53,7 +54,9 @@ pub fn call_mount(mount: &Arc<Client>, op: FsOp) -> Reply {
 pub fn new_directory_ahead(cluster: &Cluster, node: &Node) -> (Arc<Client>, InodeNo) {
     node.host.edit_conf(|conf| {
         for mount in &mut conf.mounts {
-            (mount.ahead, mount.strict, mount.timeout) = (true, false, secs(30));
+            mount.ahead = true;
+            mount.strict = false;
+            mount.timeout = secs(30);
         }
     });
     cluster.retry("reload", || node.command(CtlReq::Reload));
@@ -209,9 +212,10 @@ fn rename_during_loss(conflict: Conflict, unaffected: &str, affected: &str) {
     cluster.heal(cut);
     let results = pending.map(|rename| rename.poll(secs(20)).map(|reply| reply.map(drop)));
     // The client reports EIO for a repeated request as Indeterminate.
-    let error = match is_killed {
-        true => Error::Indeterminate,
-        false => Error::Fs(FsError::Io),
+    let error = if is_killed {
+        Error::Indeterminate
+    } else {
+        Error::Fs(FsError::Io)
     };
     if results != [Some(Ok(())), Some(Err(error))] {
         fail!("loss: pending renames: {results:?}");
@@ -230,10 +234,8 @@ fn rename_during_loss(conflict: Conflict, unaffected: &str, affected: &str) {
 /// The leader revokes a delegation whose holder cannot apply the grant, so that lookups complete.
 fn stalled_delegation_holder() {
     let cluster = Cluster::form(Layout::static_peers(3));
-    let (file, leader) = (
-        TestFile::create(&cluster, "file"),
-        cluster.node(cluster.leader()),
-    );
+    let file = TestFile::create(&cluster, "file");
+    let leader = cluster.node(cluster.leader());
     let take = CtlReq::TakeSnapshot("backup".into());
     cluster.retry("snapshot", || leader.command(take.clone()));
     let holder = cluster.node(leader.index() % 3 + 1);
@@ -262,7 +264,8 @@ fn stalled_delegation_holder() {
 /// A follower's read sees a truncation that a read on the leader has seen while it was applied.
 fn read_during_slow_apply() {
     let cluster = Cluster::form(Layout::static_peers(3));
-    let (file, leader) = (TestFile::create(&cluster, "file"), cluster.leader());
+    let file = TestFile::create(&cluster, "file");
+    let leader = cluster.leader();
     let size = |host| {
         let reply = call(&cluster, host, walk(InodeNo::ROOT, "file"), Vec::new());
         reply.map(|(reply, _)| attr_of(reply).size)
@@ -294,7 +297,9 @@ fn read_before_new_version() {
     let file = TestFile::create(&cluster, "file");
     // This block's checksum is in the metadata, the next one's in the checksum file.  Apply can be
     // preempted between the two updates, when the new data already verify.
-    let (ino, offset, size) = (file.ino, OFFSET - BLOCK, BLOCK as u32);
+    let ino = file.ino;
+    let offset = OFFSET - BLOCK;
+    let size = BLOCK as u32;
     file.fill_at(offset, 0);
     let version = |reply: Reply| attr_of(reply.expect("getattr").0).data_version;
     let first = version(call(&cluster, 1, walk(InodeNo::ROOT, "file"), Vec::new()));

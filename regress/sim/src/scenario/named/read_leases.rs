@@ -302,7 +302,8 @@ fn round_trips_of_opens() {
         check("open", rtt);
         let is_over = Arc::new(AtomicBool::new(false));
         let writing = test.cluster.node(writer).host.spawn("writer", {
-            let (mount, is_over) = (test.mounts[writer - 1].clone(), is_over.clone());
+            let mount = test.mounts[writer - 1].clone();
+            let is_over = is_over.clone();
             move || {
                 for &ino in written
                     .iter()
@@ -331,7 +332,8 @@ fn round_trips_of_changes() {
         ("rename", 1),
     ];
     let test = Test::new();
-    let ([leader, host, _], dir) = (test.hosts(), test.dir);
+    let [leader, host, _] = test.hosts();
+    let dir = test.dir;
     let mut files = Vec::from_iter((0..3 * KERNELS.len() * SAMPLES).map(|number| {
         test.add_file(leader, &format!("from{number}"));
         (number, test.add_file(leader, &format!("old{number}")))
@@ -391,7 +393,8 @@ fn far_reader_rarely_delays_writer() {
 /// stays, restarts or transfers its leadership.
 fn far_holder_cut_off() {
     let test = Test::new();
-    let (cluster, ino) = (&test.cluster, test.add_file(1, "file"));
+    let cluster = &test.cluster;
+    let ino = test.add_file(1, "file");
     for (size, event) in (1u64..).zip(["transfer", "cut", "restart"]) {
         let [leader, holder, other] = test.hosts();
         test.resolve(other, Kernel::Linux, "file");
@@ -427,7 +430,8 @@ fn far_holder_cut_off() {
 fn new_leader_assumes_read_leases() {
     const OVERHANG: Duration = ms(200);
     let test = Test::new();
-    let (cluster, ino) = (&test.cluster, test.add_file(1, "file"));
+    let cluster = &test.cluster;
+    let ino = test.add_file(1, "file");
     let [leader, holder, other] = test.hosts();
     test.resolve(other, Kernel::Linux, "file");
     test.make_far_holder(holder, "file");
@@ -452,7 +456,8 @@ fn read_during_own_rename() {
     test.add_file(leader, "0");
     test.make_far_holder(holder, "0");
     for (number, kernel) in KERNELS.repeat(3).into_iter().enumerate() {
-        let (mount, to) = (test.mounts[holder - 1].clone(), (number + 1).to_string());
+        let mount = test.mounts[holder - 1].clone();
+        let to = (number + 1).to_string();
         let op = rename(test.dir, &number.to_string(), &to);
         let run = move || request(&mount, op);
         let renaming = test.cluster.node(holder).host.spawn("renamer", run);
@@ -463,7 +468,8 @@ fn read_during_own_rename() {
             fail!("scenario: rename {number} is no longer pending");
         }
         // No other request goes first, since its barrier would apply the rename.
-        let (parent, name) = (test.dir, to.into_bytes());
+        let parent = test.dir;
+        let name = to.into_bytes();
         let lookup = match kernel {
             Kernel::Linux => FsOp::LookupLeased { parent, name },
             Kernel::OpenBsd => FsOp::LookupCurrent { parent, name },

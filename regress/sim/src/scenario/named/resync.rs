@@ -274,7 +274,8 @@ fn block_left_by_resync() {
     let cluster = Cluster::form(Layout::static_peers(3));
     let file = TestFile::create(&cluster, "file");
     let host = cluster.leader() % 3 + 1;
-    let (node, stop) = (cluster.node(host), cluster.inject(Down(host, Stop)));
+    let node = cluster.node(host);
+    let stop = cluster.inject(Down(host, Stop));
     fs::write(file.path(host, ".sums"), BAD.to_be_bytes()).expect("checksum file");
     node.host.edit_conf(|conf| conf.scrub_rate = 0);
     cluster.heal(stop);
@@ -330,7 +331,8 @@ fn conflict_in_compacted_log() {
 /// copies.  Returns that follower, and the fault that slows its disk.
 fn resync_with_placeholders(cluster: &Cluster) -> (usize, FaultId) {
     let create = |n| TestFile::create(cluster, &format!("file{n}"));
-    let (stale, files) = (create(0), Vec::from_iter((1..=PLACEHOLDERS).map(create)));
+    let stale = create(0);
+    let files = Vec::from_iter((1..=PLACEHOLDERS).map(create));
     let leader = cluster.node(cluster.leader());
     let host = leader.index() % 3 + 1;
     let take = CtlReq::TakeSnapshot("backup".into());

@@ -50,7 +50,8 @@ pub const SCENARIOS: &[Scenario] = scenarios![
 /// Gives the hosts large disks of one size, of which other programs leave `free` bytes.
 fn share_disks(free: u64) {
     let Space { bytes, inodes } = disk::size(1);
-    let (bytes, inodes) = (20 * bytes, 20 * inodes);
+    let bytes = 20 * bytes;
+    let inodes = 20 * inodes;
     for host in 1..=3 {
         disk::set_size(host, Space { bytes, inodes });
         disk::set_free(host, Some(free));
@@ -112,14 +113,16 @@ fn truncate(cluster: &Cluster, ino: InodeNo, size: u64) {
 }
 
 fn unlink(cluster: &Cluster, name: &str) {
-    let (parent, name) = (InodeNo::ROOT, name.into());
+    let parent = InodeNo::ROOT;
+    let name = name.into();
     call(cluster, 1, FsOp::Unlink { parent, name }, Vec::new()).expect("unlink");
 }
 
 /// Preallocated space is not given to other files, even where it is a hole, as on OpenBSD.
 fn preallocation_on_shared_disk() {
     let cluster = Cluster::form(Layout::static_peers(3));
-    let (filler, len) = (TestFile::create(&cluster, "filler"), least_free());
+    let filler = TestFile::create(&cluster, "filler");
+    let len = least_free();
     share_disks(3 * len);
     let reserved = preallocated(&cluster, "reserved", len);
     sleep(secs(40));
@@ -134,7 +137,8 @@ fn preallocation_on_shared_disk() {
 /// Punched blocks, which OpenBSD does not free, do not pass for the preallocated space of their file.
 fn preallocation_in_punched_file() {
     let cluster = Cluster::form(Layout::static_peers(3));
-    let (filler, len) = (TestFile::create(&cluster, "filler"), least_free());
+    let filler = TestFile::create(&cluster, "filler");
+    let len = least_free();
     share_disks(4 * len);
     let file = TestFile::create_unwritten(&cluster, "punched");
     write_range(&cluster, &file, 0, len);
@@ -264,7 +268,8 @@ fn expect_pressure(cluster: &Cluster, step: impl Fn()) {
         step();
         replace_small_file(cluster) == Err(Error::Fs(FsError::NoSpace))
     });
-    let (refused, id) = (refused.count(), cluster.node(3).state().id);
+    let refused = refused.count();
+    let id = cluster.node(3).state().id;
     if refused > 0 {
         fail!("space: {refused} writes refused");
     }
@@ -288,7 +293,8 @@ fn pressure_during_large_removals() {
     let cluster = Cluster::form(Layout::static_peers(3));
     cluster.workload.finish(&[]);
     share_disks(scaled(8 << 30));
-    let (all, len) = (disk::size(3).bytes, scaled(PRESSURE_ENDS));
+    let all = disk::size(3).bytes;
+    let len = scaled(PRESSURE_ENDS);
     let reserve = reserves::reserve(0, all);
     let floor = Use::FileData { reserve }.floor(all);
     disk::set_free(3, Some(floor + 2 * len));

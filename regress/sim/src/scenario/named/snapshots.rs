@@ -42,13 +42,15 @@ fn interrupted_truncation() {
     take_snapshot(&cluster);
     file.expect_readable(1);
     let before = kept_bytes(&cluster);
-    let (host, ino) = (cluster.node(1).host.clone(), file.ino);
+    let host = cluster.node(1).host.clone();
+    let ino = file.ino;
     let truncation = host.clone().spawn("truncate", move || {
         let set = SetAttr {
             size: Some(OFFSET),
             ..SetAttr::default()
         };
-        let (early, owner) = (false, None);
+        let early = false;
+        let owner = None;
         Client::with_dfsctl(&host, secs(30), |client| {
             client.wait(client.start(FsOp::Setattr {
                 ino,
@@ -78,10 +80,10 @@ fn change_of_owner() {
     let cluster = Cluster::form(Layout::static_peers(3));
     let mut file = TestFile::create(&cluster, "file");
     take_snapshot(&cluster);
-    let (leader, source) = (cluster.leader(), file.ino);
-    let (absent, ask) = (leader % 3 + 1, |op| {
-        call(&cluster, leader, op, Vec::new()).map(|(reply, _)| reply)
-    });
+    let leader = cluster.leader();
+    let source = file.ino;
+    let absent = leader % 3 + 1;
+    let ask = |op| call(&cluster, leader, op, Vec::new()).map(|(reply, _)| reply);
     file.corrupt_block(leader);
     let down = cluster.inject(Down(absent, Stop));
     ask(setattr(source, Some(0))).expect("truncate");
@@ -105,7 +107,8 @@ fn change_of_owner() {
         umask: 0,
         rdev: 0,
     };
-    let (ino, snapshot) = (attr_of(ask(mknod).expect("mknod")).ino, backup.index);
+    let ino = attr_of(ask(mknod).expect("mknod")).ino;
+    let snapshot = backup.index;
     ask(FsOp::Adopt {
         ino,
         snapshot,

@@ -135,7 +135,9 @@ impl<'a> TestFile<'a> {
 
     /// Reads the block, and fails the seed if it has a wrong byte.
     pub fn read(&self, host: usize) -> Attempt {
-        let (ino, offset, size) = (self.ino, OFFSET, BLOCK as u32);
+        let ino = self.ino;
+        let offset = OFFSET;
+        let size = BLOCK as u32;
         let op = FsOp::Read { ino, offset, size };
         match call(self.cluster, host, op, Vec::new()) {
             Ok((_, data)) if data.iter().any(|byte| *byte != BYTE) => {

@@ -55,7 +55,10 @@ impl<'a> Archive<'a> {
         archive.own = own.map(Vec::from);
         match first.as_ref().and_then(|first| archive.own_name(first)) {
             Some(BEGIN) => archive.begin = Some(Begin::decode(&archive.text()?)?),
-            _ => (archive.own, archive.pending) = (None, first),
+            _ => {
+                archive.own = None;
+                archive.pending = first;
+            }
         }
         for quota in archive.begin.iter().flat_map(|begin| &begin.quotas) {
             names(&quota.path)
@@ -109,9 +112,10 @@ impl<'a> Archive<'a> {
                 remove(&std::mem::take(&mut path))?;
             }
         }
-        match path.is_empty() {
-            true => Ok(()),
-            false => Err(refused("the list of removed paths is damaged")),
+        if path.is_empty() {
+            Ok(())
+        } else {
+            Err(refused("the list of removed paths is damaged"))
         }
     }
 

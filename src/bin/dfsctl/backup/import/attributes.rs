@@ -98,7 +98,8 @@ pub fn metadata(
 
 /// An ACL whose text cannot be used gets an empty value, which is invalid.
 fn xattrs(records: &Records, omit: &mut dyn FnMut(&'static str)) -> Outcome<Xattrs> {
-    let (mut xattrs, mut fallbacks) = (Xattrs::new(), Xattrs::new());
+    let mut xattrs = Xattrs::new();
+    let mut fallbacks = Xattrs::new();
     for (key, value) in records.iter() {
         if let Some((name, value)) = record_xattr(key, value)? {
             xattrs.insert(name, value);
@@ -151,10 +152,11 @@ fn check_sizes(xattrs: &Xattrs) -> Outcome {
 }
 
 fn check_limit(what: &str, size: usize, limit: usize) -> Outcome {
-    match size <= limit {
-        true => Ok(()),
-        false => Err(Failure::Error(format!(
+    if size <= limit {
+        Ok(())
+    } else {
+        Err(Failure::Error(format!(
             "extended attributes with {what} of more than {limit} bytes"
-        ))),
+        )))
     }
 }

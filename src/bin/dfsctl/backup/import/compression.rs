@@ -140,7 +140,8 @@ fn is_lzma(start: &[u8]) -> bool {
     let Some(&[properties, a, b, c, d, ref size @ .., 0]) = start.first_chunk::<14>() else {
         return false;
     };
-    let (dictionary, size) = (u32::from_le_bytes([a, b, c, d]), u64::from_le_bytes(*size));
+    let dictionary = u32::from_le_bytes([a, b, c, d]);
+    let size = u64::from_le_bytes(*size);
     properties < 9 * 5 * 5
         && dictionary != 0
         && dictionary.is_multiple_of(2048)
@@ -195,7 +196,8 @@ impl Decompressor {
         loop {
             let position = raw.position();
             let start = raw.peek(BLOCK).map_err(|e| self.explain(e))?;
-            let (format, skippable) = (Format::of(start), skippable_size(start));
+            let format = Format::of(start);
+            let skippable = skippable_size(start);
             let padding = start.iter().take_while(|byte| **byte == 0).count();
             if start.is_empty() {
                 return Ok(());
@@ -304,9 +306,10 @@ impl Stream for Zstd {
             return Err(io::Error::other("wrong checksum"));
         }
         // A size of 0 means that the header has none.
-        match [0, self.size].contains(&frame.content_size()) {
-            true => Ok(raw),
-            false => Err(io::Error::other("wrong size")),
+        if [0, self.size].contains(&frame.content_size()) {
+            Ok(raw)
+        } else {
+            Err(io::Error::other("wrong size"))
         }
     }
 }
@@ -331,9 +334,10 @@ impl Raw {
     }
 
     fn skip(&mut self, len: u64) -> io::Result<()> {
-        match io::copy(&mut self.by_ref().take(len), &mut io::sink())? == len {
-            true => Ok(()),
-            false => Err(ErrorKind::UnexpectedEof.into()),
+        if io::copy(&mut self.by_ref().take(len), &mut io::sink())? == len {
+            Ok(())
+        } else {
+            Err(ErrorKind::UnexpectedEof.into())
         }
     }
 }

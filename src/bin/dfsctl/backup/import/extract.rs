@@ -48,7 +48,8 @@ fn add(
     member: &Member,
     extracted: &mut Extracted,
 ) -> Outcome {
-    let (names, label) = (names(&member.path)?, label(&member.path));
+    let names = names(&member.path)?;
+    let label = label(&member.path);
     let Some((name, parents)) = names.split_last() else {
         extracted.top = Some(member.metadata.clone());
         let top = paths.directory(&[])?;
@@ -102,7 +103,8 @@ fn add(
         }
     };
     if old.is_some() {
-        let (from, to) = ((&dir.handle, first_name), (&dir.handle, *name));
+        let from = (&dir.handle, first_name);
+        let to = (&dir.handle, *name);
         paths.writer.rename(&handle, from, to, true)?;
     }
     paths.record(&dir, name, handle, kind);

@@ -50,10 +50,8 @@ pub fn import(
 
     let staging = Staging::open(writer, parent, staging_name)?;
     let built = build(writer, &staging, &mut archive, name);
-    let (begin, mut omissions) = (
-        archive.begin.take().unwrap_or_default(),
-        archive.omissions(),
-    );
+    let begin = archive.begin.take().unwrap_or_default();
+    let mut omissions = archive.omissions();
     // This erases the progress line.
     drop(archive);
     if built.is_err() {
@@ -105,7 +103,8 @@ fn build(
     archive: &mut Archive<'_>,
     name: &[u8],
 ) -> Outcome<(InodeNo, Extracted)> {
-    let (label, tree): (_, Handle) = (writer.label(), staging.create_tree(writer)?);
+    let label = writer.label();
+    let tree: Handle = staging.create_tree(writer)?;
     let extracted = extract(archive, &mut Resolver::new(writer, tree.clone(), None))?;
     writer.set_label(label);
     if !name.is_empty() {

@@ -29,7 +29,8 @@ impl Header {
     pub fn parse(bytes: &[u8]) -> Option<Header> {
         let header = *tar_core::Header::from_bytes(bytes.first_chunk()?);
         let field = &header.as_ustar().cksum;
-        let (stored, unsigned) = (number(field)?, header.compute_checksum() as i64);
+        let stored = number(field)?;
+        let unsigned = header.compute_checksum() as i64;
         // Some old programs have summed the bytes as signed.
         let negative = |bytes: &[u8]| bytes.iter().filter(|byte| !byte.is_ascii()).count() as i64;
         let signed = || unsigned - 256 * (negative(header.as_bytes()) - negative(field));
@@ -52,10 +53,12 @@ impl Header {
 
     pub fn path(&self) -> Vec<u8> {
         let fields = self.fields();
-        let (prefix, name) = (string(&fields.prefix), string(&fields.name));
-        match fields.magic == *tar_core::USTAR_MAGIC && !prefix.is_empty() {
-            true => [prefix, b"/", name].concat(),
-            false => name.into(),
+        let prefix = string(&fields.prefix);
+        let name = string(&fields.name);
+        if fields.magic == *tar_core::USTAR_MAGIC && !prefix.is_empty() {
+            [prefix, b"/", name].concat()
+        } else {
+            name.into()
         }
     }
 }

@@ -199,13 +199,15 @@ impl Impact {
             return Err(unexpected_reply());
         };
         let text = if self.new_bytes > free.bytes_free {
-            let (need, free) = (bytes(self.new_bytes), bytes(free.bytes_free));
+            let need = bytes(self.new_bytes);
+            let free = bytes(free.bytes_free);
             format!(
                 "an increment needs twice its size: its files need at least {need}, but {free} \
                  are free beside its copy"
             )
         } else if self.new_inodes > free.inodes_free {
-            let (need, free) = (self.new_inodes, free.inodes_free);
+            let need = self.new_inodes;
+            let free = free.inodes_free;
             format!("the increment needs {need} inodes, but {free} are free")
         } else {
             return Ok(());
@@ -244,7 +246,9 @@ impl Impact {
             1 => format!("1 path ({})", size(*bytes)),
             _ => format!("{paths} paths ({})", size(*bytes)),
         };
-        let (label, removed, replaced) = (&self.label, show(&self.removed), show(&self.replaced));
+        let label = &self.label;
+        let removed = show(&self.removed);
+        let replaced = show(&self.replaced);
         (self.removed.paths + self.replaced.paths > 0)
             .then(|| format!("{label}: the increment removes {removed} and replaces {replaced}"))
     }

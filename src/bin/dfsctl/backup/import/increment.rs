@@ -66,21 +66,24 @@ pub fn import(
     }
     let (staged, impact) = stage(session, writer, path, checked.ino, is_forced)?;
     let check_base = |session: &mut Session| {
-        let (top, base) = (Tree::live().get(session, &full)?, &staged.base);
+        let top = Tree::live().get(session, &full)?;
+        let base = &staged.base;
         let attr = top.attr.clone();
-        match attr.ino == checked.ino && fingerprint(session, top)? == base.fingerprint {
-            true => Ok(attr),
-            false => Err(Failure::Error(format!(
+        if attr.ino == checked.ino && fingerprint(session, top)? == base.fingerprint {
+            Ok(attr)
+        } else {
+            Err(Failure::Error(format!(
                 "{path}: differs from snapshot {}, the base of this increment",
                 base.snapshot
-            ))),
+            )))
         }
     };
     let mut top = check_base(session)?;
     // The quota of the top may be the administrator's own, or the global one.
     let has_top = staged.begin.quotas.iter().any(|q| q.path.is_empty());
     let stays = |quota: &&CtlQuota| {
-        let (dir, mut names) = (TreePath(quota.path.clone().into()), full.names());
+        let dir = TreePath(quota.path.clone().into());
+        let mut names = full.names();
         let is_above = dir.names().all(|name| names.next() == Some(name));
         is_above && !(has_top && names.next().is_none())
     };
@@ -102,7 +105,8 @@ pub fn import(
     old_quotas.retain(|quota| has_top || !quota.path.is_empty());
     eprintln!("snapshot {} has the previous state", snapshot.name);
     // After an interruption the hold preserves the snapshot, and makes dfsctl health warn.
-    let (source, to) = (snapshot.index, full.clone());
+    let source = snapshot.index;
+    let to = full.clone();
     set_hold(session, BackupOp::BeginRestore { source, to })
         .map_err(|failure| failure.at(format_args!("{}: hold", snapshot.name)))?;
     let omissions = apply(session, writer, &staged, &top, &old_quotas).map_err(|failure| {
@@ -138,10 +142,12 @@ fn stage(
     let FsRep::Attr(Attr { ino, .. }) = call(writer, FsOp::Stage { path: place })? else {
         return Err(unexpected_reply());
     };
-    let (handle, mut size) = (Handle::from(ino), 0);
+    let handle = Handle::from(ino);
+    let mut size = 0;
     let mut stdin = Decompressor::open(Box::new(std::io::stdin()))?;
     let copy = |buffer: &mut Vec<u8>| {
-        let (start, len) = (buffer.len(), stdin.read(buffer)?);
+        let start = buffer.len();
+        let len = stdin.read(buffer)?;
         writer.write(&handle, size, buffer.get(start..).unwrap_or_default())?;
         size += len as u64;
         Ok(len)
@@ -190,7 +196,9 @@ fn apply(
     let mut offset = 0;
     let read = |buffer: &mut Vec<u8>| {
         let len = (staged.size - offset).min(IO_MAX as u64);
-        let (ino, size, end) = (staged.file.ino, len as u32, buffer.len() + len as usize);
+        let ino = staged.file.ino;
+        let size = len as u32;
+        let end = buffer.len() + len as usize;
         let id = session.send(FsOp::Read { ino, offset, size }, Vec::new())?;
         let answer = session.wait(id)?;
         answer.reply()?;

@@ -85,7 +85,8 @@ impl<'a> Input<'a> {
             return Err(refused(format_args!("cut short after {size} bytes")));
         }
         let range = self.start..self.start + len;
-        (self.start, self.position) = (range.end, self.position + len as u64);
+        self.start = range.end;
+        self.position = self.position + len as u64;
         let bytes = self.buffer.get(range).unwrap_or_default();
         self.crc = crc32c::crc32c_append(self.crc, bytes);
         Ok(bytes)

@@ -135,7 +135,8 @@ impl Reader<'_, '_> {
     }
 
     fn device(&self, kind: u32) -> Outcome<Kind> {
-        let (records, fields) = (&self.extensions.records, self.header.fields());
+        let records = &self.extensions.records;
+        let fields = self.header.fields();
         let major = records.number("SCHILY.devmajor")?;
         let minor = records.number("SCHILY.devminor")?;
         let fit = |long: Option<u64>, field: &[u8]| long.or(unsigned(field))?.try_into().ok();
@@ -164,9 +165,10 @@ impl Reader<'_, '_> {
             let what = "the data that hard links repeat was not compared";
             self.omissions.add(what, path);
         }
-        match has_data {
-            true => Layout::read(self.input, self.header, records, stored),
-            false => Ok(Layout::default()),
+        if has_data {
+            Layout::read(self.input, self.header, records, stored)
+        } else {
+            Ok(Layout::default())
         }
     }
 }

@@ -74,7 +74,8 @@ use std::fmt::Display;
 use std::io::{self, IsTerminal};
 
 pub fn main(args: Args, target: &Target) -> Outcome {
-    let (is_forced, is_increment) = (args.has('f'), args.has('i'));
+    let is_forced = args.has('f');
+    let is_increment = args.has('i');
     let path = match args.operands.as_slice() {
         [] if args.has('n') => None,
         [path] => Some(UserPath::from_os(path)?),
@@ -96,7 +97,8 @@ pub fn main(args: Args, target: &Target) -> Outcome {
         }
         return report("archive: can be imported", verify::verify(archive)?);
     };
-    let (mut session, mut writer) = (target.attach()?, Writer::new(target.attach()?));
+    let mut session = target.attach()?;
+    let mut writer = Writer::new(target.attach()?);
     writer.set_label(&path);
     let omissions = match target {
         Target::Socket(socket) if is_increment => {
@@ -128,12 +130,13 @@ fn open_stdin(label: impl Display, is_forced: bool) -> Outcome<Archive<'static>>
 
 /// `omissions` is what could not be restored, one sentence each.
 fn report(success: impl Display, omissions: Vec<String>) -> Outcome {
-    match omissions.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::Condition(format!(
+    if omissions.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::Condition(format!(
             "{success}, but {}",
             omissions.join("; ")
-        ))),
+        )))
     }
 }
 

@@ -44,12 +44,13 @@ pub fn check(session: &mut Session, dir: InodeNo, begin: &Begin) -> Outcome {
         return Ok(());
     }
     let ours = Tree::open(session, None)?.identity;
-    match ours.is_some_and(|ours| ours.id == id) {
-        true => Ok(()),
-        false => Err(Failure::Error(format!(
+    if ours.is_some_and(|ours| ours.id == id) {
+        Ok(())
+    } else {
+        Err(Failure::Error(format!(
             "was imported from cluster {origin}, but the increment is from cluster {id} ({}): \
              use the increments of that cluster, or -f if this one is meant",
             begin.cluster
-        ))),
+        )))
     }
 }

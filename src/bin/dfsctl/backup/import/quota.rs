@@ -36,7 +36,8 @@ pub fn set(writer: &mut Writer, top: InodeNo, quotas: &[Quota]) -> Outcome<Vec<S
     let (of_top, below): (Vec<_>, Vec<_>) = quotas.iter().partition(|q| q.path.is_empty());
     for quota in below.into_iter().chain(of_top) {
         let names = names(&quota.path).map_err(|f| f.at(label(&quota.path)))?;
-        let (bytes, inodes) = (quota.bytes, quota.inodes);
+        let bytes = quota.bytes;
+        let inodes = quota.inodes;
         let result = match walk(writer, top, &names)? {
             Ok(ino) => writer.call(FsOp::SetQuota { ino, bytes, inodes })?,
             Err(e) => Err(e),

@@ -98,7 +98,8 @@ pub struct Resolver<'w> {
 /// The metadata of a directory that the archive leaves out.
 pub fn implied_metadata() -> Metadata {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let (sec, nsec) = (now.map_or(0, |now| now.as_secs() as i64), 0);
+    let sec = now.map_or(0, |now| now.as_secs() as i64);
+    let nsec = 0;
     Metadata {
         mode: 0o755,
         atime: Time { sec, nsec },
@@ -280,9 +281,10 @@ impl<'w> Resolver<'w> {
 
     /// Like `commit`, if the cache is full.
     pub fn trim(&mut self) -> Outcome {
-        match self.bytes > CACHE_MAX {
-            true => self.commit(),
-            false => Ok(()),
+        if self.bytes > CACHE_MAX {
+            self.commit()
+        } else {
+            Ok(())
         }
     }
 
@@ -292,7 +294,8 @@ impl<'w> Resolver<'w> {
         let label = self.writer.label();
         let entries = self.cache.drain().map(|(_, entry)| entry);
         for entry in entries.chain([self.top.clone()]) {
-            let (is_changed, (atime, mtime)) = (entry.is_changed.take(), entry.times.get());
+            let is_changed = entry.is_changed.take();
+            let (atime, mtime) = entry.times.get();
             if let Some(deferred) = entry.metadata.take() {
                 self.writer.set_label(deferred.1);
                 self.writer.set_metadata(&entry.handle, &deferred.0, None)?;

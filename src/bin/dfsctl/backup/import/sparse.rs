@@ -51,11 +51,12 @@ fn invalid() -> Failure {
 
 /// export adds an empty range after a final hole.
 fn check_count(count: u64) -> Outcome {
-    match count <= RANGES_MAX as u64 + 1 {
-        true => Ok(()),
-        false => Err(Failure::Error(format!(
+    if count <= RANGES_MAX as u64 + 1 {
+        Ok(())
+    } else {
+        Err(Failure::Error(format!(
             "too many sparse entries: the limit is {RANGES_MAX}"
-        ))),
+        )))
     }
 }
 
@@ -89,9 +90,10 @@ impl Layout {
             return Err(Failure::error(FsError::TooBig));
         }
         let total: u64 = layout.ranges.iter().map(|r| r.end - r.start).sum();
-        match total == stored && layout.end() <= layout.size {
-            true => Ok(layout),
-            false => Err(invalid()),
+        if total == stored && layout.end() <= layout.size {
+            Ok(layout)
+        } else {
+            Err(invalid())
         }
     }
 

@@ -106,7 +106,8 @@ impl Staging {
     pub fn move_entries(&self, writer: &mut Writer, tree: &Handle) -> Outcome {
         let mut entries = Entries::of(writer.resolve(tree)?);
         while let Some(entry) = entries.next(writer)? {
-            let (from, to) = ((tree, &entry.name[..]), (&self.parent, &entry.name[..]));
+            let from = (tree, &entry.name[..]);
+            let to = (&self.parent, &entry.name[..]);
             writer.rename(&entry.ino.into(), from, to, false)?;
         }
         writer.flush()

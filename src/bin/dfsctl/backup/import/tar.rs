@@ -92,7 +92,8 @@ impl<'a> Tar<'a> {
             ..Extensions::default()
         };
         // The bytes of the extended headers so far, if one of them awaits its member.
-        let (mut extended, mut has_acl) = (None, false);
+        let mut extended = None;
+        let mut has_acl = false;
         loop {
             let position = self.input.position;
             let Some(header) = self.header()? else {
@@ -189,7 +190,8 @@ impl<'a> Tar<'a> {
         self.has_ended = true;
         let is_last = self.input.peek(2 * BLOCK + 1)?.len() <= 2 * BLOCK;
         let marker = self.input.peek(2 * BLOCK)?;
-        let (len, second) = (marker.len(), marker.get(BLOCK..).unwrap_or_default());
+        let len = marker.len();
+        let second = marker.get(BLOCK..).unwrap_or_default();
         // Some programs clear only the first block.
         let is_unclean = is_last && !self.has_strict_end && Header::parse(second).is_none();
         // Stopping here, as tar does, would lose all members after a wiped header.
@@ -225,7 +227,8 @@ impl<'a> Tar<'a> {
             if data_end.is_none() && self.input.peek(PIXZ_MAGIC.len())? == PIXZ_MAGIC {
                 return self.skip_pixz_index();
             }
-            let (position, len) = (self.input.position, self.input.peek(BLOCK)?.len());
+            let position = self.input.position;
+            let len = self.input.peek(BLOCK)?.len();
             let block = self.input.consume(len)?;
             if block.is_empty() {
                 break;
@@ -238,7 +241,8 @@ impl<'a> Tar<'a> {
             }
             is_wrong |= position - start > PADDING_MAX;
         }
-        let (size, rest) = (self.input.position, self.input.position - start);
+        let size = self.input.position;
+        let rest = self.input.position - start;
         let has_second_marker = data_end.is_some_and(|end| size - end >= 2 * BLOCK as u64);
         if is_wrong || has_second_marker && rest >= RECORD {
             let text = format!("data after its end at byte {end}: damaged or concatenated");
@@ -255,7 +259,8 @@ impl<'a> Tar<'a> {
     /// Each entry is a name, a NUL and an offset of 8 bytes.  The last one has an empty name.
     fn skip_pixz_index(&mut self) -> Outcome {
         // An index is smaller than its archive.
-        let (limit, mut has_name) = (2 * self.input.position, true);
+        let limit = 2 * self.input.position;
+        let mut has_name = true;
         self.input.consume(PIXZ_MAGIC.len())?;
         while std::mem::take(&mut has_name) {
             while self.input.position < limit && self.input.consume(1)? != [0] {

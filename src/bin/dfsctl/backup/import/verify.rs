@@ -155,7 +155,10 @@ impl Model {
 
 /// import -n: reads the whole archive and prints a summary.  Returns what an import would omit.
 pub fn verify(mut archive: Archive<'_>) -> Outcome<Vec<String>> {
-    let (mut model, mut removed, mut members, mut bytes) = (Model::new(), 0_u64, 0_u64, 0_u64);
+    let mut model = Model::new();
+    let mut removed = 0_u64;
+    let mut members = 0_u64;
+    let mut bytes = 0_u64;
     if archive.is_increment() {
         archive.removals(|_| {
             removed += 1;
@@ -164,7 +167,8 @@ pub fn verify(mut archive: Archive<'_>) -> Outcome<Vec<String>> {
     }
     while let Some(member) = archive.next()? {
         model.add(&member)?;
-        (members, bytes) = (members + 1, bytes.saturating_add(member.size));
+        members = members + 1;
+        bytes = bytes.saturating_add(member.size);
     }
     let kind = match &archive.begin {
         None => "foreign",

@@ -38,7 +38,8 @@ pub fn moved() -> io::Error {
 
 impl Cursor {
     pub fn new(top: &Dir) -> io::Result<Cursor> {
-        let (dir, above) = (top.open_dir(b".")?, Vec::new());
+        let dir = top.open_dir(b".")?;
+        let above = Vec::new();
         Ok(Cursor { dir, above })
     }
 

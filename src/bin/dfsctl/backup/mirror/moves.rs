@@ -62,9 +62,11 @@ impl Moves {
     ) -> Outcome<Moves> {
         let at_top = |e| label.failure(b"", e);
         let (dir, leftovers) = open(&mirror.own).map_err(at_top)?;
-        let (mut records, mut held) = (Records::open(&mirror.own), HashMap::new());
+        let mut records = Records::open(&mirror.own);
+        let mut held = HashMap::new();
         // The data version of each file that is new at its path, and the files with several names.
-        let (mut arrivals, mut linked) = (HashMap::new(), HashSet::new());
+        let mut arrivals = HashMap::new();
+        let mut linked = HashSet::new();
         let top = Some(root.clone()).filter(|_| !records.is_first_run());
         let mut walk = Walk::new(None, top, false);
         while let Some(step) = walk.next(session)? {
@@ -128,7 +130,8 @@ impl Moves {
         let Some(stamp) = self.held.remove(&node.ino()) else {
             return Ok(None);
         };
-        let (name, path) = (node.ino().to_string().into_bytes(), path(node.ino())?);
+        let name = node.ino().to_string().into_bytes();
+        let path = path(node.ino())?;
         Ok(self.dir.stat(&name)?.map(|attr| Held {
             name,
             path,
@@ -159,7 +162,8 @@ fn open(own: &Dir) -> io::Result<(Dir, HashSet<u64>)> {
     if own.stat(MOVED.as_bytes())?.is_none() {
         own.mkdir(MOVED.as_bytes())?;
     }
-    let (dir, mut leftovers) = (own.open_dir(MOVED.as_bytes())?, HashSet::new());
+    let dir = own.open_dir(MOVED.as_bytes())?;
+    let mut leftovers = HashSet::new();
     dir.for_each_name(|name| leftovers.extend(number(name)))?;
     Ok((dir, leftovers))
 }

@@ -81,7 +81,8 @@ impl Claim {
         let Some(attr) = self.own.stat(SOURCE.as_bytes())? else {
             return Ok(None);
         };
-        let (file, mut text) = (self.own.open_file(SOURCE.as_bytes())?, Vec::new());
+        let file = self.own.open_file(SOURCE.as_bytes())?;
+        let mut text = Vec::new();
         file.take(SOURCE_MAX).read_to_end(&mut text)?;
         Ok(Some((
             String::from_utf8_lossy(&text).into(),
@@ -119,9 +120,10 @@ impl Claim {
 impl Mirror {
     /// Syncs a file or directory, unless `sync_all` will.
     pub fn sync(&self, file: &File) -> io::Result<()> {
-        match self.has_syncfs {
-            true => Ok(()),
-            false => file.sync_all(),
+        if self.has_syncfs {
+            Ok(())
+        } else {
+            file.sync_all()
         }
     }
 
@@ -131,7 +133,9 @@ impl Mirror {
 
     /// Writes the completion marker.  Everything else must be on the disk.
     pub fn finish(self, tree: &Tree) -> io::Result<()> {
-        let (name, index, time) = (&tree.name, tree.index, Utc(tree.time.sec));
+        let name = &tree.name;
+        let index = tree.index;
+        let time = Utc(tree.time.sec);
         self.put(
             END,
             &format!("snapshot {name}\nindex {index}\ntime {time}\n"),
@@ -240,7 +244,8 @@ pub fn is_unused(top: &Dir) -> io::Result<bool> {
 
 /// Whether lost+found is an empty directory.
 pub fn is_spare(top: &Dir) -> bool {
-    let (dir, mut is_empty) = (top.open_dir(LOST_FOUND), true);
+    let dir = top.open_dir(LOST_FOUND);
+    let mut is_empty = true;
     let listed = dir.and_then(|dir| dir.for_each_name(|_| is_empty = false));
     listed.is_ok() && is_empty
 }

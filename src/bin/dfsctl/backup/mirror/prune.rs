@@ -64,9 +64,10 @@ pub fn prune(
 impl Prune<'_> {
     fn entry(&mut self, walk: &mut Walk, node: &Node) -> io::Result<()> {
         let name = walk.name();
-        let local = match self.remove_before(Some(name))? && walk.path() != OWN {
-            true => self.cursor.dir.stat(name)?,
-            false => None,
+        let local = if self.remove_before(Some(name))? && walk.path() != OWN {
+            self.cursor.dir.stat(name)?
+        } else {
+            None
         };
         match local {
             Some(local) if local.mode & S_IFMT != node.kind() => self.remove(name.into())?,
@@ -110,8 +111,10 @@ impl Prune<'_> {
 
     /// Removes a file, or a directory with all that is below it.
     fn remove(&mut self, name: Vec<u8>) -> io::Result<()> {
-        let (cursor, mut next) = (&mut self.cursor, Some(name));
-        let (mut entered, mut levels) = (Vec::new(), Vec::new());
+        let cursor = &mut self.cursor;
+        let mut next = Some(name);
+        let mut entered = Vec::new();
+        let mut levels = Vec::new();
         loop {
             if let Some(name) = next {
                 match cursor.dir.stat(&name)? {

@@ -130,10 +130,14 @@ impl Source {
             Some((seen, _)) => index > seen,
             None => time >= written,
         };
-        let is_rolled_back = (self.recoveries.iter()).any(|r| is_unseen(*r) && r.0 <= old.index);
+        let is_rolled_back = self
+            .recoveries
+            .iter()
+            .any(|r| is_unseen(*r) && r.0 <= old.index);
         // Another node was recovered too, or a later rollback went behind that recovery.
-        let is_other_branch =
-            (old.recovery).is_some_and(|r| r != NO_RECOVERY && !self.recoveries.contains(&r));
+        let is_other_branch = old
+            .recovery
+            .is_some_and(|r| r != NO_RECOVERY && !self.recoveries.contains(&r));
         if is_rolled_back || is_other_branch {
             return Err("may have files that the cluster has lost in a recovery or salvage");
         }
@@ -170,7 +174,8 @@ fn has_common_past(
         (_, 0) => (u64::MAX, packed(written, 0)),
         found => found,
     };
-    let (mut is_reused, mut has_files) = (false, false);
+    let mut is_reused = false;
+    let mut has_files = false;
     let mut walk = Walk::new(None, Some(tree.root_node(session)?), false);
     while let Some(step) = walk.next(session)? {
         let node = match step {
@@ -253,7 +258,8 @@ mod tests {
     fn identities_and_recoveries() {
         let first = (500, 7);
         let origin = |id, recoveries| source(id, recoveries).origin("1 2".into());
-        let (plain, recovered) = (origin(Some(1), &[]), origin(Some(1), &[first]));
+        let plain = origin(Some(1), &[]);
+        let recovered = origin(Some(1), &[first]);
         assert_eq!(Origin::parse(&recovered.to_string()).unwrap(), recovered);
         let accepts = |old, id, recoveries| source(id, recoveries).check_history(old, 0).is_ok();
         assert!(accepts(&plain, Some(1), &[]));

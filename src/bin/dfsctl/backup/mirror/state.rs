@@ -138,7 +138,8 @@ impl Record {
         from.read_exact(numbers.as_flattened_mut())?;
         let [len, local_ino, source_ino, local_ctime, rest @ ..] = numbers.map(u64::from_le_bytes);
         let [local_owner, local_mode_nsec, source_version, source_ctime] = rest;
-        let (mut whole, mut path) = (from.take(len), Vec::new());
+        let mut whole = from.take(len);
+        let mut path = Vec::new();
         (&mut whole).take(path_max).read_to_end(&mut path)?;
         if path.len() as u64 + io::copy(&mut whole, &mut io::sink())? != len {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -201,13 +202,14 @@ impl NewState {
     /// Records that `local` is equal to `node`, unless it is not `exact`.  Returns the position of
     /// the record.
     pub fn add(&mut self, path: &[u8], node: &Node, local: &Attr, exact: bool) -> io::Result<u64> {
-        let stamp = match exact {
-            true => Stamp::new(node, local),
-            false => Stamp {
+        let stamp = if exact {
+            Stamp::new(node, local)
+        } else {
+            Stamp {
                 local_ino: local.ino,
                 source_ino: node.ino(),
                 ..Stamp::default()
-            },
+            }
         };
         let numbers = [
             path.len() as u64,
@@ -219,7 +221,8 @@ impl NewState {
             stamp.source_version,
             stamp.source_ctime,
         ];
-        let (position, numbers) = (self.len, numbers.map(u64::to_le_bytes));
+        let position = self.len;
+        let numbers = numbers.map(u64::to_le_bytes);
         self.file.write_all(numbers.as_flattened())?;
         self.file.write_all(path)?;
         self.len += (size_of_val(&numbers) + path.len()) as u64;

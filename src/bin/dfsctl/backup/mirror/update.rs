@@ -210,7 +210,8 @@ impl Update<'_> {
             return Ok(());
         }
         let mut names = path.split(|byte| *byte == b'/');
-        let (name, mut cursor) = (names.next_back(), Cursor::new(&self.mirror.top)?);
+        let name = names.next_back();
+        let mut cursor = Cursor::new(&self.mirror.top)?;
         names.try_for_each(|name| cursor.descend(name))?;
         cursor.dir.link_out(name.unwrap_or_default(), NEW)?;
         if Inode::Named(NEW).stat()?.ino != ino {
@@ -263,7 +264,8 @@ impl Update<'_> {
             return Ok(None);
         }
         let file = open(self)?;
-        let (inode, opened) = (Inode::Open(&file), Inode::Open(&file).stat()?);
+        let inode = Inode::Open(&file);
+        let opened = Inode::Open(&file).stat()?;
         if opened.ino != local.ino {
             return Err(moved().into());
         }
@@ -279,7 +281,8 @@ impl Update<'_> {
     }
 
     fn has_data(&mut self, file: &File, node: &Node) -> Result<bool, Error> {
-        let (mut reader, mut end) = (node.reader(self.session)?, 0);
+        let mut reader = node.reader(self.session)?;
+        let mut end = 0;
         while let Some((offset, data)) = reader.next(self.session)? {
             if !has_only_zeros(file, end, offset)? || read(file, offset, data.len())? != data {
                 reader.cancel(self.session);
@@ -314,9 +317,10 @@ impl Update<'_> {
             self.cursor.dir.move_in(NEW, self.walk.name())?;
             return Ok(Inode::Open(&file).stat()?);
         }
-        match node.attr.is_symlink() {
-            true => symlink(OsStr::from_bytes(&node.target), new_path())?,
-            false => mknod(NEW, node.attr.mode, node.attr.rdev)?,
+        if node.attr.is_symlink() {
+            symlink(OsStr::from_bytes(&node.target), new_path())?;
+        } else {
+            mknod(NEW, node.attr.mode, node.attr.rdev)?;
         }
         self.set_attributes(Inode::Named(NEW), node)?;
         let local = Inode::Named(NEW).stat()?;
@@ -327,7 +331,8 @@ impl Update<'_> {
     /// Changes only what differs, so that backup programs see no new ctime otherwise.  The order
     /// matters: chown(2) clears set-ID bits and capabilities, and an ACL changes the mode.
     fn set_attributes(&mut self, inode: Inode<'_>, node: &Node) -> io::Result<()> {
-        let (local, attr) = (inode.stat()?, &node.attr);
+        let local = inode.stat()?;
+        let attr = &node.attr;
         let is_given_away = (local.uid, local.gid) != (attr.uid, attr.gid);
         if is_given_away {
             inode.chown(attr.uid, attr.gid)?;
@@ -364,7 +369,9 @@ type XattrChange<'a> = (Vec<u8>, Option<&'a [u8]>);
 
 fn xattr_changes<'a>(inode: Inode<'_>, node: &'a Node) -> io::Result<Vec<XattrChange<'a>>> {
     let mut local = BTreeMap::from_iter(inode.xattrs()?);
-    let differing = (node.xattrs.iter())
+    let differing = node
+        .xattrs
+        .iter()
         .filter(|(name, value)| local.remove(name).as_ref() != Some(value))
         .map(|(name, value)| (name.clone(), Some(&value[..])));
     let differing = Vec::from_iter(differing);

@@ -58,9 +58,10 @@ impl Decider {
 
     /// `old` is the live file and `new` that of the snapshot.  They have the same type.
     pub fn decide(&mut self, session: &mut Session, old: &Node, new: &Node) -> Outcome<Verdict> {
-        let verdict = match attributes_differ(old, new) {
-            true => Verdict::Adjust,
-            false => Verdict::Keep,
+        let verdict = if attributes_differ(old, new) {
+            Verdict::Adjust
+        } else {
+            Verdict::Keep
         };
         if new.attr.is_dir() {
             return Ok(verdict);
@@ -71,7 +72,8 @@ impl Decider {
             None if self.is_taken(old.ino()) => return Ok(Verdict::Replace),
             None => {}
         }
-        let (is_same, is_shared) = (old.ino() == new.ino(), old.attr.nlink > 1);
+        let is_same = old.ino() == new.ino();
+        let is_shared = old.attr.nlink > 1;
         // Adjusting an unrelated inode would also change the files under its other names.
         let may_stay = (is_same && old.attr.data_version == new.attr.data_version)
             || ((verdict == Verdict::Keep || !is_shared)
@@ -129,7 +131,8 @@ fn compare(session: &mut Session, old: &Node, new: &Node) -> Outcome<bool> {
     if matches!(owner, Some(DataOwner::File { ino, .. }) if ino.0 == old.ino()) {
         return Ok(true);
     }
-    let (mut old, mut new) = (Blocks::new(session, old)?, Blocks::new(session, new)?);
+    let mut old = Blocks::new(session, old)?;
+    let mut new = Blocks::new(session, new)?;
     loop {
         let block = old.next(session)?;
         let is_equal = block == new.next(session)?;
@@ -149,7 +152,8 @@ struct Blocks {
 
 impl Blocks {
     fn new(session: &mut Session, node: &Node) -> Outcome<Blocks> {
-        let (reader, ready) = (node.reader(session)?, VecDeque::new());
+        let reader = node.reader(session)?;
+        let ready = VecDeque::new();
         Ok(Blocks { reader, ready })
     }
 

@@ -144,7 +144,8 @@ impl Restore<'_> {
             }
         }
         self.flush()?;
-        let (parent, is_new) = (live(&place.parent), place.found.is_none());
+        let parent = live(&place.parent);
+        let is_new = place.found.is_none();
         if !is_new {
             let steps = Steps::new(self.job, place, &mut decider, &choices, false);
             self.remove_extra(parent.clone(), steps, &choices.early)?;
@@ -223,7 +224,8 @@ impl Restore<'_> {
             match step {
                 Step::Put(Some(old), ..) if !early.contains(&old.ino()) => {}
                 Step::Remove(old) | Step::Put(Some(old), ..) => {
-                    let (ino, is_dir) = (InodeNo(old.ino()), old.attr.is_dir());
+                    let ino = InodeNo(old.ino());
+                    let is_dir = old.attr.is_dir();
                     self.writer.set_label(escape(&steps.path));
                     self.writer.remove(dir, steps.name(), ino, is_dir)?;
                     steps.skip(&old);
@@ -363,7 +365,8 @@ impl Restore<'_> {
             let change = Change::SetMetadata(dir.clone(), metadata(new));
             self.submit(change, !self.deferred.is_empty())?;
         }
-        let (from, to) = (steps.source_path(), steps.path.clone());
+        let from = steps.source_path();
+        let to = steps.path.clone();
         // Another inode may be the work of an interrupted restore.
         let is_recreated = old.is_none_or(|old| {
             old.ino() != new.ino() && to != b"/" && !self.live_quotas.contains_key(&to)
@@ -380,7 +383,8 @@ impl Restore<'_> {
             return Ok(());
         };
         self.flush()?;
-        let (ino, to) = (self.writer.resolve(dir)?, escape(to));
+        let ino = self.writer.resolve(dir)?;
+        let to = escape(to);
         match self.writer.call(FsOp::SetQuota { ino, bytes, inodes })? {
             Ok(_) => {}
             Err(FsError::CrossTree) => {
@@ -426,7 +430,8 @@ impl Restore<'_> {
                     return Ok(None);
                 }
                 // This fails if its other names, outside the destination, are in another quota.
-                let (parent, name) = (self.writer.resolve(dir)?, name.into());
+                let parent = self.writer.resolve(dir)?;
+                let name = name.into();
                 let linked = self.writer.call(FsOp::Link { ino, parent, name })?.ok();
                 return linked.map(|_| self.adjust(ino.into(), node)).transpose();
             }
@@ -437,7 +442,8 @@ impl Restore<'_> {
 
     /// Creates a copy of `node`, which is at `path` in the snapshot, under the name `name`.
     fn create(&mut self, dir: &Handle, name: &[u8], node: &Node, path: Vec<u8>) -> Outcome<Handle> {
-        let (kind, rdev) = (node.kind(), node.attr.rdev);
+        let kind = node.kind();
+        let rdev = node.attr.rdev;
         let kind = match kind {
             S_IFREG => Kind::File,
             S_IFLNK => Kind::Symlink(node.target.clone()),

@@ -27,14 +27,17 @@ use common::lock::database_of;
 /// Warns of a destination that may be meant as a local path, and of files in use.
 pub fn warn(job: &Job, place: &Place, plan: &Plan) {
     if let Some(count) = job.missing_parents(place).next() {
-        let (to, top) = (escape(&job.to.0), escape(&prefix(&job.to, count).0));
+        let to = escape(&job.to.0);
+        let top = escape(&prefix(&job.to, count).0);
         advise(format!(
             "{to}: this path is in the cluster's file system, not on the local disk: \
              the restore creates {top} there"
         ));
     }
     for (path, lock) in &plan.databases {
-        let (path, pid, node) = (escape(path), lock.pid, lock.node);
+        let path = escape(path);
+        let pid = lock.pid;
+        let node = lock.node;
         advise(format!(
             "{path}: SQLite database in use by process {pid} on node {node}, \
              which can corrupt it after a restore"
@@ -46,7 +49,9 @@ pub fn warn(job: &Job, place: &Place, plan: &Plan) {
     };
     let locked = Vec::from_iter(plan.locked.iter().filter(|(path, _)| !is_named(path)));
     for (path, lock) in &locked {
-        let (path, pid, node) = (escape(path), lock.pid, lock.node);
+        let path = escape(path);
+        let pid = lock.pid;
+        let node = lock.node;
         advise(format!(
             "{path}: locked by process {pid} on node {node}, which keeps the old file \
              and loses what it writes to it: restart that program"
@@ -67,15 +72,18 @@ pub fn confirm(job: &Job, plan: &Plan) -> Outcome {
         let plural = if tally.names == 1 { "" } else { "s" };
         format!("{} file{plural} ({})", tally.names, size(tally.bytes))
     };
-    let (to, name) = (escape(&job.to.0), &job.snapshot.name);
-    let what = match job.from == job.to {
-        true => format!("restoring it from snapshot {name}"),
-        false => format!(
+    let to = escape(&job.to.0);
+    let name = &job.snapshot.name;
+    let what = if job.from == job.to {
+        format!("restoring it from snapshot {name}")
+    } else {
+        format!(
             "replacing all of it by {} of snapshot {name}",
             escape(&job.from.0)
-        ),
+        )
     };
-    let (removed, replaced) = (files(&plan.removed), files(&plan.replaced));
+    let removed = files(&plan.removed);
+    let replaced = files(&plan.replaced);
     destroy(&format!(
         "{to}: {what} removes {removed} and replaces {replaced}"
     ))
@@ -88,7 +96,8 @@ pub fn incomplete(failure: Failure, job: &Job, before: &Tree) -> Failure {
         return failure;
     };
     let is = |error: FsError| matches!(Failure::error(error), Failure::Error(end) if text.ends_with(&end));
-    let (source, before) = (&job.snapshot.name, &before.name);
+    let source = &job.snapshot.name;
+    let before = &before.name;
     let advice = if is(FsError::Quota) {
         "raise the quota, then repeat the restore"
     } else if is(FsError::NoSpace) {

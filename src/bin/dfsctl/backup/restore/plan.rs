@@ -159,7 +159,8 @@ impl Sum {
         let paths = self.plan.quotas.iter().map(|quota| quota.path.clone());
         self.quota_paths = paths.zip(0..).collect();
         let above = (1..=place.depth).find_map(|count| self.quota_at(&prefix(&job.to, count).0));
-        let (mut level, mut outer) = (Level::default(), Vec::new());
+        let mut level = Level::default();
+        let mut outer = Vec::new();
         level.quota = above.unwrap_or(GLOBAL);
         self.change(&place.parent);
         while let Some(step) = steps.next(session)? {
@@ -174,7 +175,8 @@ impl Sum {
                     outer.push(level);
                     let quota = self.quota_at(&steps.path).unwrap_or(level.quota);
                     let top = level.top.filter(|_| quota == level.quota);
-                    (level.quota, level.top) = (quota, top.or(Some(old.ino())));
+                    level.quota = quota;
+                    level.top = top.or(Some(old.ino()));
                 }
                 _ => {}
             }
@@ -242,7 +244,8 @@ impl Sum {
 
     /// Adds a new file, and notes the live inodes that might stand for it.
     fn new_file(&mut self, session: &mut Session, job: &Job, level: Level, new: &Node) -> Outcome {
-        let (at, mut transfer) = (self.plan.allocations.len(), Transfer::Copy);
+        let at = self.plan.allocations.len();
+        let mut transfer = Transfer::Copy;
         let reuse = |ino, nlink, park_in| Reuse {
             ino,
             nlink,
@@ -270,12 +273,14 @@ impl Sum {
     }
 
     fn create(&mut self, level: Level, new: &Node, transfer: Transfer) {
-        let (size, xattrs) = (new.attr.size, xattr_charge(new));
+        let size = new.attr.size;
+        let xattrs = xattr_charge(new);
         let blocks = u64::from(new.attr.is_file()) * size.div_ceil(BLOCK).saturating_mul(BLOCK);
         let allocated = new.attr.blocks.saturating_mul(512).saturating_sub(xattrs);
-        let (data, inline) = match size > INLINE_MAX as u64 {
-            true => (blocks.min(allocated), xattrs),
-            false => (0, blocks + xattrs),
+        let (data, inline) = if size > INLINE_MAX as u64 {
+            (blocks.min(allocated), xattrs)
+        } else {
+            (0, blocks + xattrs)
         };
         self.plan.demand.names += 1;
         self.plan.demand.values += xattrs + new.target.len() as u64;
@@ -322,11 +327,14 @@ impl Sum {
     /// Takes a name from `old`: in the first pass, or for `new` by the next allocation.
     fn unlink(&mut self, level: Level, steps: &Steps, old: &Node, new: Option<&Node>) {
         self.change(old);
-        let (plan, ino, quota) = (&mut self.plan, old.ino(), level.quota);
+        let plan = &mut self.plan;
+        let ino = old.ino();
+        let quota = level.quota;
         plan.demand.values += steps.name().len() as u64;
         let tally = new.map_or(&mut plan.removed, |_| &mut plan.replaced);
         let size = u64::from(old.attr.is_file()) * old.attr.size;
-        (tally.names, tally.bytes) = (tally.names + 1, tally.bytes.saturating_add(size));
+        tally.names = tally.names + 1;
+        tally.bytes = tally.bytes.saturating_add(size);
         if self.reused.contains(&ino) {
             return;
         }
@@ -349,8 +357,10 @@ impl Sum {
     /// The live inodes that save a new file: its original, if that has lost some of its names but
     /// keeps others, or else the owner of its data, if that loses all its names.
     fn reusable(&self, decider: &Decider) -> BTreeMap<InodeNo, Reuse> {
-        let (mut reused, mut parked) = (BTreeMap::new(), Vec::new());
-        let (mut balances, mut tops) = (Balances::new(&self.plan.quotas), HashSet::new());
+        let mut reused = BTreeMap::new();
+        let mut parked = Vec::new();
+        let mut balances = Balances::new(&self.plan.quotas);
+        let mut tops = HashSet::new();
         for (at, file) in self.plan.allocations.iter().enumerate() {
             let lost = |it: &Reuse| self.unlinked.get(&it.ino.0);
             // No link can cross the boundary of a quota.

@@ -75,9 +75,10 @@ impl Allocation {
 
     /// raftd checks no bytes for an adoption, so the file that it replaces can stay until then.
     pub fn checked(&self) -> (i128, i128) {
-        match self.transfer == Transfer::Adopt && self.inline == 0 {
-            true => (0, self.inodes.into()),
-            false => self.charge(),
+        if self.transfer == Transfer::Adopt && self.inline == 0 {
+            (0, self.inodes.into())
+        } else {
+            self.charge()
         }
     }
 }

@@ -82,7 +82,8 @@ struct Budget<'a> {
 /// Fails with both figures unless the plan fits.
 pub fn check(session: &mut Session, socket: &Path, job: &Job, plan: &mut Plan) -> Outcome<Order> {
     let start = Instant::now();
-    let (mut least, mut shrunk) = (i128::MAX, start);
+    let mut least = i128::MAX;
+    let mut shrunk = start;
     loop {
         update_quotas(plan, status::quotas(socket)?);
         let absent = status::absent_node(socket)?;
@@ -106,7 +107,8 @@ pub fn check(session: &mut Session, socket: &Path, job: &Job, plan: &mut Plan) -
                 least = i128::MAX;
                 continue;
             }
-            (least, shrunk) = (shortage.excess(), Instant::now());
+            least = shortage.excess();
+            shrunk = Instant::now();
         }
         if is_late || shrunk.elapsed() > SETTLE {
             return Err(refusal);
@@ -126,7 +128,10 @@ fn update_quotas(plan: &mut Plan, current: Vec<CtlQuota>) {
 
 /// Whether the usage of a quota that the plan needs is not known yet.
 fn is_counting(plan: &Plan) -> bool {
-    let mut needed = (plan.allocations.iter()).filter_map(|a| plan.quotas.get(a.quota));
+    let mut needed = plan
+        .allocations
+        .iter()
+        .filter_map(|a| plan.quotas.get(a.quota));
     needed.any(|quota| quota.counting)
 }
 
@@ -157,8 +162,10 @@ fn discount_zeros(session: &mut Session, plan: &mut Plan, shortage: &Shortage) -
         if data < file.data {
             file.transfer = Transfer::Copy;
         }
-        (file.data, file.is_exact) = (data.min(file.data), true);
-        (unread, excess) = (unread - before, excess - (before - i128::from(file.data)));
+        file.data = data.min(file.data);
+        file.is_exact = true;
+        unread = unread - before;
+        excess = excess - (before - i128::from(file.data));
         if excess <= 0 {
             break;
         }
@@ -174,7 +181,8 @@ fn nonzero_bytes(session: &mut Session, file: &Allocation, most: u64) -> Outcome
         blocks: file.data / 512,
         ..Attr::default()
     };
-    let (mut reader, mut bytes) = (Reader::new(session, &attr, None)?, 0);
+    let mut reader = Reader::new(session, &attr, None)?;
+    let mut bytes = 0;
     while let Some((offset, data)) = reader.next(session)? {
         let runs = data_runs(offset, data).map(|(_, run)| run.len() as u64);
         bytes += runs.map(|len| len.next_multiple_of(BLOCK)).sum::<u64>();
@@ -212,7 +220,10 @@ impl Budget<'_> {
     }
 
     fn release<'a>(&self, allocation: &'a Allocation) -> Option<&'a Release> {
-        (allocation.release.as_ref()).filter(|_| self.absent.is_none())
+        allocation
+            .release
+            .as_ref()
+            .filter(|_| self.absent.is_none())
     }
 
     fn adopts(&self, allocation: &Allocation) -> bool {
@@ -253,7 +264,8 @@ impl Budget<'_> {
         };
         let parts = [demand.data, records.saturating_mul(BLOCK), log];
         let need = parts.into_iter().map(i128::from).sum();
-        let (free, inodes) = (statfs.bytes_free.min(free), statfs.inodes_free);
+        let free = statfs.bytes_free.min(free);
+        let inodes = statfs.inodes_free;
         Ok(
             match Shortage::new((None, Unit::Bytes), need, free.into()) {
                 Some(shortage) if demand.data > 0 => Some(Shortage { log, ..shortage }),
@@ -282,18 +294,21 @@ impl Budget<'_> {
     /// Waits and removes early only where an allocation needs it.  There must be no shortage.
     /// With `needs_removals`, the disks have space only when the removed files are freed.
     fn order(&self, mut needs_removals: bool) -> Order {
-        let (mut order, allocations) = (Order::default(), &self.plan.allocations);
+        let mut order = Order::default();
+        let allocations = &self.plan.allocations;
         let adoptions = allocations.iter().filter(|it| self.adopts(it));
         order.adoptions = adoptions.map(|it| it.source).collect();
         // The balances now, and once the `pending` inodes are freed.
         let mut now = Balances::new(&self.plan.quotas);
-        let (mut later, mut pending) = (now.clone(), self.removals().to_vec());
+        let mut later = now.clone();
+        let mut pending = self.removals().to_vec();
         pending.iter().for_each(|release| later.credit(release));
         // For each quota, the next allocation whose old file may be removed early.
         let mut cursors: HashMap<usize, usize> = HashMap::new();
         let mut has_writes = false;
         for (at, allocation) in allocations.iter().enumerate() {
-            let (own, checked) = (allocation.quota, allocation.checked());
+            let own = allocation.quota;
+            let checked = allocation.checked();
             while let Some(quota) = later.short_of(own, checked) {
                 let cursor = cursors.entry(quota).or_default();
                 let next = at.max(*cursor);
@@ -338,20 +353,23 @@ impl Budget<'_> {
                 Unit::Inodes => format!("{amount} inodes"),
             }
         };
-        let (need, free) = (show(shortage.need), show(shortage.free));
+        let need = show(shortage.need);
+        let free = show(shortage.free);
         let log = match shortage.log {
             0 => String::new(),
             log => format!(", including {} for the log", size(log)),
         };
         let figures = format!("the restore needs up to {need}{log}, but {free} are free");
         let Some(quota) = quota.and_then(|quota| self.plan.quotas.get(quota)) else {
-            let release = match self.plan.has_orphans {
-                true => "close the removed files and start all nodes, ",
-                false => "",
+            let release = if self.plan.has_orphans {
+                "close the removed files and start all nodes, "
+            } else {
+                ""
             };
-            let rename = match self.plan.has_moved_out {
-                true => "move the renamed files back, ",
-                false => "",
+            let rename = if self.plan.has_moved_out {
+                "move the renamed files back, "
+            } else {
+                ""
             };
             return Failure::Error(format!(
                 "{}: no space left: {figures}: nothing was changed: {release}{rename}restore a \

@@ -129,9 +129,10 @@ impl<'a> Steps<'a> {
             self.path = join(&self.job.to, self.walk.path());
             let step = match visited {
                 diff::Step::Entry(pair) => self.entry(session, pair)?,
-                diff::Step::Leave(pair) => {
-                    (self.touched.pop()).map(|is_touched| Step::Leave { pair, is_touched })
-                }
+                diff::Step::Leave(pair) => self
+                    .touched
+                    .pop()
+                    .map(|is_touched| Step::Leave { pair, is_touched }),
                 diff::Step::Unreadable(failure) => return Err(failure),
             };
             if step.is_some() {
