@@ -27,21 +27,22 @@
 mod device;
 mod ioctl;
 mod listing;
+mod write;
 
 pub(super) use self::device::Device;
 use super::convert::{
-    attr_reply, call, callback, create_reply, data_reply, dentry, empty_reply, entry_reply, errno,
-    file_pos, inode, lock_in, open_flags, sent_cred, set_time, statx_reply, xattr_reply, F_RDLCK,
-    F_UNLCK, F_WRLCK,
+    attr_reply, call, callback, create_reply, data_reply, dentry, empty_reply, entry_reply,
+    file_pos, inode, lock_in, open_flags, set_time, statx_reply, xattr_reply, F_RDLCK, F_UNLCK,
+    F_WRLCK,
 };
 use super::handover::{is_resent, stop_if_asked};
 use super::raw::readdir_size;
 use super::serial::{self, Serial};
 use super::{negotiate, relay};
 use crate::ops::abandon::Changed;
-use crate::ops::data::{OpenOut, WriteIn};
+use crate::ops::data::OpenOut;
 use crate::ops::interrupt::CallKind;
-use crate::ops::{Caller, Ops, Reply};
+use crate::ops::Ops;
 use common::fs::{Fh, KillPriv, SetAttr, Statfs, BLOCK, NAME_MAX, S_IFDIR, S_IFREG};
 use common::histogram::RequestClass as Class;
 use common::lock::{LockInfo, LockKind, LockRange};
@@ -294,8 +295,6 @@ impl Filesystem for Device {
         ops.read(cred, at, size, false, reply);
     }
 
-    /// `mapped` is writeback from the page cache; `kills` says that set-ID bits must be cleared.  A
-    /// failure is recorded, because Linux may try to undo the write with a truncation.
     fn write(
         &self,
         req: &Request,
@@ -308,56 +307,8 @@ impl Filesystem for Device {
         _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let tag = self.handle_tag(req, inode(ino), Some(Fh(fh.0)), Class::Write);
-        let mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
-        if !mapped {
-            self.ops.end_size_check(req.pid(), inode(ino));
-        }
-        let kills = if self.killpriv_v2 {
-            write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID)
-        } else {
-            !mapped && self.cred(req).uid != 0
-        };
         let at = file_pos(ino, fh, offset);
-        // Not `self.caller`: the thread need not be waiting for this WRITE.
-        let pid = req.pid();
-        let cred = if mapped {
-            self.ops.opener_cred(at.fh)
-        } else {
-            sent_cred(req).unwrap_or_else(|| self.ops.writer_cred(pid))
-        };
-        let mut write = WriteIn {
-            at,
-            data,
-            flags: flags.0,
-            pid,
-            mapped,
-            kill_priv: self.ops.kill_priv(Caller { cred, pid }, at.ino, kills),
-            is_ambiguous: false,
-        };
-        self.ops.recognize_append(pid, &mut write);
-        let appends = write.flags & libc::O_APPEND != 0;
-        let ops = self.ops.clone();
-        let len = data.len() as u64;
-        let reply = Serial::new(tag, reply);
-        let reply: Reply<u32> = Box::new(move |result| match result {
-            Ok(len) => reply.send_counted(len.into(), |reply| reply.written(len)),
-            Err(e) => {
-                if !mapped {
-                    ops.expect_rollback(at, len, flags.0, pid, e);
-                }
-                reply.send(|reply| reply.error(errno(e)));
-            }
-        });
-        // The predecessor may have applied it.
-        if appends && !mapped && is_resent(req) {
-            return reply(Err(nix::errno::Errno::EIO));
-        }
-        self.ops.write(
-            cred,
-            write,
-            self.mutation(req, Changed::inode(at.ino), reply),
-        );
+        self.start_write(req, at, data, write_flags, flags, reply);
     }
 
     fn flush(

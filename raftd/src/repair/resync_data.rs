@@ -19,8 +19,10 @@
 //! Such a file gets the space that it is charged for, also beyond its end, and no more: a surplus
 //! would count as the space of other programs (space/pressure.rs).
 
+mod fetch;
+
+use self::fetch::fetch_blocks;
 use super::source::{self, EXTENTS_MAX, FETCH_BYTES_MAX};
-use super::{request, RETRY};
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::block_in_place;
 use crate::env::tuning::Tunable;
@@ -30,7 +32,7 @@ use crate::fs::inode::Inode;
 use crate::fs::snapshot::COPY_BIT;
 use crate::fs::superblock;
 use crate::meta::{Meta, MetaError, View};
-use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch, PeerMsg};
+use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch};
 use crate::raft::Consensus;
 use crate::store::checksum::in_record;
 use crate::store::copy::describe;
@@ -39,7 +41,7 @@ use crate::store::datadir::resync_history::ResyncHistory;
 use crate::store::{position, Store};
 use crate::util::invalid;
 use bytes::Bytes;
-use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN, UNVERIFIED};
+use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN};
 use common::ctl::{member::RESYNC_DISK_FULL, CtlSync};
 use common::fs::{InodeNo, NodeId, BLOCK};
 use common::{fatal, log_warn, log_warnx};
@@ -657,51 +659,4 @@ impl<'a> DataTransfer<'a> {
         self.unsynced_bytes = 0;
         self.unsynced_files = 0;
     }
-}
-
-/// Fetches file data from the peers in turn, and retries forever.  `number` selects the first among
-/// those that have applied `fetch.after`, which `sources` lists first; any other peer would hold
-/// the request until its timeout.  A reply with corrupt blocks is accepted only after two tries per
-/// peer; the flag is set if that peer is replaying its log.
-async fn fetch_blocks(consensus: &Consensus, number: usize, fetch: Fetch) -> (Blocks, bool) {
-    let has_caught_up = |node: &NodeId| consensus.peers.applied(*node) >= fetch.after;
-    let ready = consensus
-        .peers
-        .sources()
-        .into_iter()
-        .take_while(has_caught_up);
-    let first = number % ready.count().max(1);
-    let mut attempt = first;
-    let mut tried = 0;
-    loop {
-        let sources = consensus.peers.sources();
-        if let Some(node) = sources.get(attempt % sources.len().max(1)) {
-            let reply = request(consensus, *node, PeerMsg::Fetch(fetch.clone())).await;
-            if let Ok(PeerMsg::FetchRep(blocks)) = reply {
-                // Another peer may have intact copies.  A reply with unverified blocks does not
-                // count as a try: after a crash, that peer soon verifies them.
-                let states = || blocks.states.iter().flatten();
-                tried += usize::from(!states().any(|state| *state == Block::Corrupt(UNVERIFIED)));
-                let is_intact = !states().any(|state| matches!(state, Block::Corrupt(_)));
-                if is_intact || tried >= 2 * sources.len() {
-                    let is_replaying = !is_intact && has_unapplied(consensus, *node, &blocks).await;
-                    return (blocks, is_replaying);
-                }
-            }
-        }
-        attempt += 1;
-        // Pause only after all have failed: one of them may be a witness whose role is unknown.
-        if (attempt - first).is_multiple_of(sources.len().max(1)) {
-            sleep(RETRY).await;
-        }
-    }
-}
-
-/// Whether `blocks` may include the writes of entries that their sender has not applied yet.
-async fn has_unapplied(consensus: &Consensus, node: NodeId, blocks: &Blocks) -> bool {
-    let Ok(link) = consensus.peers.control(node) else {
-        return false;
-    };
-    let pong = link.call(PeerMsg::Ping, RETRY).await;
-    matches!(pong, Ok(PeerMsg::Pong(pong)) if pong.applied < blocks.upto.saturating_sub(1))
 }

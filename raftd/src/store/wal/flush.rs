@@ -15,11 +15,11 @@
 //! The flush thread, the only writer of an open log: writes the queued records as one group, syncs
 //! once, and runs their callbacks.  It retries a write only on a full disk, and never a sync.
 
-use super::record::{
-    pad, put, put_header, record_len, Base, Mark, SegmentId, WalPos, WalState, MARK, SEGMENT_HEADER,
-};
+mod roll;
+
+use super::record::{pad, put, put_header, record_len, Mark, SegmentId, WalPos, WalState, MARK};
 use super::recovery::{LiveSegment, RecoveredWal};
-use super::segment::{Segment, SegmentPool, Spare, FILES_MIN, KEPT};
+use super::segment::{Segment, SegmentPool};
 use super::{
     add, FlushCallback, Kind, Record, WalIndex, WalOptions, WalShared, WrittenEntry, GROUP_MAX,
 };
@@ -56,9 +56,6 @@ const COPIED_MAX: usize = 1 << 20;
 const IOV_MAX: usize = 1024;
 /// Delay between write attempts on a full disk.
 const RETRY: Duration = Duration::from_secs(1);
-/// How often the log checks for a checkpoint that it awaits, and when it begins to count as stalled.
-const CHECKPOINT_POLL: Duration = Duration::from_millis(20);
-const CHECKPOINT_GRACE: Duration = Duration::from_secs(2);
 
 enum Next {
     Work,
@@ -296,159 +293,6 @@ impl Flusher {
     /// Whether the segment has space for one more durability marker, counting its reserved end.
     fn mark_fits(&self) -> bool {
         self.offset + MARKS <= self.segment.size()
-    }
-
-    /// Whether a checkpoint must come before the next segment, because the part of the log that only
-    /// a checkpoint frees would take promised space.  Requests that checkpoint one segment early.
-    fn must_await_checkpoint(&self) -> bool {
-        let Some((checkpoint, committed)) = self.index.progress() else {
-            return false;
-        };
-        let ends = self.ring.iter().filter_map(|live| live.last_index);
-        let mut ends = ends.filter(|end| *end > checkpoint);
-        let Some(first) = ends.next() else {
-            return false;
-        };
-        let needed = ends.count() + FILES_MIN;
-        let allowed = self.pool.files_allowed(self.ring.len());
-        if needed >= allowed {
-            self.pool.account.request_checkpoint(first);
-        }
-        // An uncommitted entry may need a later one to commit it.
-        needed > allowed && first <= committed
-    }
-
-    /// Waits for a spare beyond the KEPT ones, and for a checkpoint if necessary.  Meanwhile writes
-    /// purges, to free some, and votes.
-    fn wait_for_segment(&mut self) -> io::Result<Spare> {
-        self.mark_and_retire()?;
-        let shared = self.shared.clone();
-        let counters = &shared.counters;
-        let mut seen = 0;
-        let began = Instant::now();
-        loop {
-            self.write_ahead_of_queue(seen)?;
-            seen = self.pending.len();
-            let awaits_checkpoint = self.must_await_checkpoint();
-            let is_late = awaits_checkpoint && began.elapsed() >= CHECKPOINT_GRACE;
-            let no_space =
-                counters.no_space.load(Ordering::Relaxed) || is_late && !self.pool.has_plenty();
-            let mut queue = shared.queue.lock();
-            // On close, take even the spare kept for recovery: the final mark makes it unnecessary.
-            let left = if queue.closed && !no_space { 0 } else { KEPT };
-            let may_take = queue.closed || !awaits_checkpoint;
-            if let Some(spare) = may_take.then(|| self.pool.take(left)).flatten() {
-                counters.stalled.store(false, Ordering::Relaxed);
-                return Ok(spare);
-            }
-            if queue.closed {
-                return Err(io::Error::other("no spare segment"));
-            }
-            if no_space && !counters.stalled.swap(true, Ordering::Relaxed) {
-                drop(queue);
-                log_warnx!("wal: no space for a new segment: stalled until space is freed");
-                continue;
-            }
-            if queue.records.is_empty() {
-                queue.sleeping = true;
-                queue = if awaits_checkpoint {
-                    shared.wake.wait_timeout(queue, CHECKPOINT_POLL).0
-                } else {
-                    shared.wake.wait(queue)
-                };
-                queue.sleeping = false;
-            }
-            self.pending.append(&mut queue.records);
-        }
-    }
-
-    /// While the log waits for a segment: writes the pending records from position `from` on that
-    /// `can_overtake` into the RESERVE of the current one.
-    fn write_ahead_of_queue(&mut self, from: usize) -> io::Result<()> {
-        let mut overtaking = Vec::new();
-        let mut size = MARK;
-        let mut at = from;
-        while let Some(record) = self.pending.get(at) {
-            if !self.can_overtake(record, at) {
-                at += 1;
-                continue;
-            }
-            let is_vote = record.kind == Kind::Vote;
-            let kept = MARKS + if is_vote { PURGES } else { 0 };
-            let end = self.offset + (size + record.size()) as u64 + kept;
-            if end > self.segment.size() {
-                if is_vote {
-                    at += 1;
-                } else {
-                    // Purges must stay in order.
-                    break;
-                }
-            } else {
-                size += record.size();
-                overtaking.extend(self.pending.remove(at));
-            }
-        }
-        if overtaking.is_empty() {
-            return Ok(());
-        }
-        self.begin_group();
-        for record in overtaking {
-            self.taken += record.size();
-            self.append(record);
-        }
-        self.end_group()?;
-        self.mark_and_retire()
-    }
-
-    /// Writes durability markers until they cover all records, and all purged segments are released
-    /// for recycling.  A purge frees its segments only when a marker follows it.
-    fn mark_and_retire(&mut self) -> io::Result<()> {
-        while self.mark_fits() && (self.unmarked.is_some() || self.can_retire()) {
-            self.mark()?;
-        }
-        Ok(())
-    }
-
-    /// Whether the pending record at position `at` may be written before the others.  A purge may,
-    /// if it covers no pending entry.  A vote must be first in the queue: its completion tells
-    /// openraft that all earlier appends are durable.
-    fn can_overtake(&self, record: &Record, at: usize) -> bool {
-        let entries = |other: &&Record| matches!(other.kind, Kind::Entry | Kind::Truncate);
-        match record.kind {
-            Kind::Vote => at == 0,
-            Kind::Purge => {
-                let mut entries = self.pending.iter().filter(entries);
-                entries.all(|other| other.index > record.index)
-            }
-            _ => false,
-        }
-    }
-
-    /// Switches from the synced current segment to the next, and starts that with a base record.
-    fn roll(&mut self) -> io::Result<()> {
-        let spare = (!self.must_await_checkpoint()).then(|| self.pool.take(KEPT));
-        let next = match spare.flatten() {
-            Some(spare) => spare,
-            None => self.wait_for_segment()?,
-        };
-        // Recovery takes everything before a base for durable.
-        self.check_synced("new segment")?;
-        let prev = self.durable;
-        self.segment = next.segment;
-        self.file = next.file;
-        self.ring.push_back(LiveSegment::new(&self.segment));
-        let base = Base {
-            prev,
-            prev_chain: self.chain,
-            state: self.state.clone(),
-        };
-        self.offset = SEGMENT_HEADER;
-        self.start = self.offset;
-        self.put(Kind::Base, 0, &base.encode());
-        let count = self.ring.len() as u64;
-        let segments = &self.shared.counters.segments;
-        segments.store(count, Ordering::Relaxed);
-        Ok(())
     }
 
     /// Starts a group of records with a durability marker, which says how far the log is synced.
