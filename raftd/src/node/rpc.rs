@@ -20,7 +20,7 @@ use crate::env::task::block_in_place;
 use crate::peer::frame::Conn;
 use crate::peer::server::{Accepted, Handler};
 use crate::peer::wire::{Denied, PeerMsg, RequestId};
-use crate::raft::inbound::{check_leader, Inbound};
+use crate::raft::inbound::Inbound;
 use crate::raft::read_index::grant_lease;
 use crate::raft::transfer::{self, Target};
 use crate::repair::{source, verify};
@@ -102,14 +102,14 @@ async fn route(
         PeerMsg::Propose(batch) => return inbound.propose(id, batch).await,
         PeerMsg::RequestEarlyCommit => return inbound.request_early_commit(id).await,
         PeerMsg::LogGone { from, first } => {
-            check_leader(peer, &from)?;
+            from.check_leader(peer)?;
             if inbound.has_gap_before(first) {
                 peers.log_gone.notify_one();
             }
             return Ok(());
         }
         PeerMsg::Diverged(from) => {
-            check_leader(peer, &from)?;
+            from.check_leader(peer)?;
             peers.diverged.notify_one();
             return Ok(());
         }

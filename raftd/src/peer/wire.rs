@@ -28,6 +28,7 @@ use crate::fs::op::{Command, Identity, Op, Origin};
 use crate::fs::payload::Payload;
 use crate::meta::digest::{Digest, DigestSum};
 use crate::store::datadir::certificate::Certificate;
+use crate::util::invalid;
 use common::ctl::health::NodeReport;
 use common::ctl::margin::{Demand, Margin};
 use common::ctl::{CtlSync, MemberRole};
@@ -36,6 +37,7 @@ use common::load;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -477,6 +479,16 @@ pub struct Vote {
     pub term: u64,
     pub node: NodeId,
     pub committed: bool,
+}
+
+impl Vote {
+    /// Checks that a message from a leader carries the sender's own vote, granted by a quorum.
+    pub fn check_leader(&self, sender: NodeId) -> io::Result<()> {
+        if !self.committed || self.node != sender {
+            return Err(invalid("sender is not the leader"));
+        }
+        Ok(())
+    }
 }
 
 /// Identifies a log entry by its index, and the term and ID of the leader that created it.

@@ -56,14 +56,13 @@
 //! the follower's disk stalls, they stop together with the writes.
 
 use super::config::Raft;
-use super::inbound::check_leader;
 use super::leader_lease::Leases;
 use super::submit::may_write;
 use crate::env::clock::timeout;
 use crate::peer::wire::{self, PeerMsg};
 use crate::peer::Peers;
 use crate::store::types::{LogId, TypeConfig, Vote};
-use crate::util::{invalid, Mutex};
+use crate::util::invalid;
 use common::fs::NodeId;
 use common::log_debug;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -74,7 +73,6 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Notify;
 
 /// The cluster version from which all nodes know the messages.
 const SINCE: u16 = 19;
@@ -87,15 +85,6 @@ const BACKLOG_MAX: usize = 256 << 10;
 const ATTEMPT_MAX: Duration = Duration::from_secs(2);
 /// A read index waits this long for the commit of an offer, and is then requested again.
 pub const COMMIT_TIMEOUT: Duration = Duration::from_millis(400);
-
-/// A node's state in both roles.
-#[derive(Default)]
-pub struct EarlyCommits {
-    /// The last entry that this node has offered as the leader.
-    offered: Mutex<Option<LogId>>,
-    /// Signalled when this follower is to request an offer.
-    wanted: Notify,
-}
 
 /// Whether the round trip to `peer` exceeds a flush of this node's log.
 fn is_distant(peers: &Peers, peer: NodeId) -> bool {
@@ -123,7 +112,7 @@ pub async fn offer(raft: &Raft, leases: &Leases, follower: NodeId) -> Option<Pee
         return None;
     }
     {
-        let mut offered = leases.early_commits.offered.lock();
+        let mut offered = leases.last_offer.lock();
         *offered = offered.max(Some(last));
     }
     Some(PeerMsg::EarlyCommit {
@@ -151,7 +140,7 @@ fn is_quorum(nodes: &BTreeSet<NodeId>, voters: &[BTreeSet<NodeId>]) -> bool {
 /// On the leader: waits until no follower can have committed more than this node knows, and raises
 /// the read index to that.  None if the commit is overdue.
 pub async fn await_offers(raft: &Raft, leases: &Leases) -> Option<()> {
-    let offered = *leases.early_commits.offered.lock();
+    let offered = *leases.last_offer.lock();
     if offered.is_some() {
         let mut progress = raft.watch_commit_progress();
         let committed = timeout(COMMIT_TIMEOUT, progress.wait_until_ge(&offered)).await;
@@ -165,7 +154,7 @@ pub fn note_proposal(raft: &Raft, leases: &Leases) {
     let leader = raft.server_metrics().borrow_watched().current_leader;
     let is_supported = leases.peers.me.store.cluster_version() >= SINCE;
     if is_supported && leader.is_some_and(|leader| is_distant(&leases.peers, leader)) {
-        leases.early_commits.wanted.notify_one();
+        leases.offer_wanted.notify_one();
     }
 }
 
@@ -174,7 +163,7 @@ pub async fn request_offers(raft: Raft, leases: Arc<Leases>) {
     let mut attempts = FuturesUnordered::new();
     loop {
         tokio::select! {
-            () = leases.early_commits.wanted.notified() => {
+            () = leases.offer_wanted.notified() => {
                 attempts.push(timeout(ATTEMPT_MAX, commit_offer(&raft, &leases)));
             }
             Some(result) = attempts.next() => {
@@ -226,7 +215,7 @@ async fn commit_if_accepted(raft: &Raft, vote: Vote, last: LogId) -> io::Result<
 
 /// Checks that an offer is the leader's own, and for an entry of its term.
 fn check_offer(leader: NodeId, from: &wire::Vote, last: &wire::LogId) -> io::Result<()> {
-    check_leader(leader, from)?;
+    from.check_leader(leader)?;
     if (last.term, last.node) != (from.term, from.node) {
         return Err(invalid("offer of an entry of another term"));
     }

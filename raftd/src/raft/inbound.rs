@@ -90,7 +90,7 @@ impl Inbound {
 
     /// Serves an AppendEntries RPC without entries; further requests do not wait for the reply.
     pub async fn heartbeat(&mut self, id: RequestId, rpc: Append) -> io::Result<()> {
-        check_leader(self.conn.peer, &rpc.vote)?;
+        rpc.vote.check_leader(self.conn.peer)?;
         require(rpc.entries.is_empty(), "heartbeat with entries")?;
         check_commit(&rpc)?;
         let rpc = rpc.try_into()?;
@@ -135,7 +135,7 @@ impl Inbound {
         to: NodeId,
         last: Option<LogId>,
     ) -> io::Result<()> {
-        check_leader(self.conn.peer, &from)?;
+        from.check_leader(self.conn.peer)?;
         let req = TransferLeaderRequest::new(from.into(), to, last);
         let peers = &self.leases.peers;
         let may_vote = vote_guard::may_vote(&self.raft, peers, peers.own_last_index());
@@ -247,7 +247,7 @@ impl Inbound {
     /// writes the reply, unless `id` is None.  Starts a new stream if a rejected append has ended
     /// the last one.
     pub async fn append(&mut self, id: Option<RequestId>, rpc: Append) -> io::Result<()> {
-        check_leader(self.conn.peer, &rpc.vote)?;
+        rpc.vote.check_leader(self.conn.peer)?;
         check_entries(&rpc)?;
         check_commit(&rpc)?;
         let rpc = rpc.try_into()?;
@@ -322,12 +322,6 @@ impl AppendStream {
 
 fn require(is_valid: bool, error: &str) -> io::Result<()> {
     is_valid.then_some(()).ok_or_else(|| invalid(error))
-}
-
-/// Checks that a message from a leader carries the sender's own vote, granted by a quorum.
-pub fn check_leader(peer: NodeId, vote: &Vote) -> io::Result<()> {
-    let is_leader = vote.committed && vote.node == peer;
-    require(is_leader, "sender is not the leader")
 }
 
 /// Checks that a candidate asks for a vote for itself, and does not claim to be elected.

@@ -19,7 +19,6 @@
 //! majority has acknowledged.  A leadership transfer or a system suspend voids the lease.
 
 use super::config::{Raft, LEASE};
-use super::early_commit::EarlyCommits;
 use super::read_lease::{delegated_to_others, GrantedLeases, HeldLease};
 use super::round::Rounds;
 use crate::env::clock::{boottime, Instant};
@@ -27,13 +26,14 @@ use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
 use crate::peer::Peers;
+use crate::store::types::LogId;
 use crate::util::Mutex;
 use common::fs::NodeId;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{watch, Notify};
 
 /// A suspend shorter than this cannot have cost the lease.
 const SUSPEND_MIN: Duration = Duration::from_millis(50);
@@ -50,7 +50,10 @@ pub struct Leases {
     pub granted: GrantedLeases,
     pub held: Arc<HeldLease>,
     pub(super) rounds: Rounds,
-    pub(super) early_commits: EarlyCommits,
+    /// The last entry that this node, as the leader, has offered for an early commit.
+    pub(super) last_offer: Mutex<Option<LogId>>,
+    /// Signalled when this node, as a follower, is to request such an offer.
+    pub(super) offer_wanted: Notify,
     /// The highest index that this node has applied, or has reported to a follower as committed.
     /// While this node leads, no caller anywhere has been acknowledged beyond it, except for an
     /// early commit.
@@ -79,7 +82,8 @@ impl Leases {
             granted: GrantedLeases::default(),
             held: Arc::default(),
             rounds: Rounds::default(),
-            early_commits: EarlyCommits::default(),
+            last_offer: Mutex::default(),
+            offer_wanted: Notify::new(),
             acked_index: AtomicU64::new(0),
             transfer_term: AtomicU64::new(0),
             transferring: tokio::sync::Mutex::default(),
