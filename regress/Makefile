@@ -71,7 +71,8 @@ thorough: setup before
 	ROUNDS=300 sh cluster/seen.sh
 	CHANGES=50000 sh cluster/python cluster/programs/gates.py
 	TRANSACTIONS=10000 LIMIT=300 sh cluster/python cluster/programs/sqliteload.py
-	RTT=20 URING=yes setpriv --bounding-set -sys_ptrace sh cluster/paths.sh
+	RTT=20 URING=yes setpriv --bounding-set -sys_ptrace \
+	    sh cluster/python cluster/programs/paths.py
 	DELAYS="0 20" URING=yes setpriv --bounding-set -sys_ptrace sh cluster/conform.sh
 	DELAYS="0 30" sh cluster/python cluster/programs/conformupgrade.py
 	FILES=300000 sh cluster/away.sh

@@ -75,7 +75,7 @@ step() {
 without_times() { sed 's/[0-9]*T[0-9]*Z[.0-9]*//'; }
 # named NODE PREFIX: the names of such snapshots; fails if there are none.
 named() { dfsctl "$1" show snapshots | grep -v 'dropping$' | grep -o "^$2[^ ]*"; }
-trees() { python3 -B "$TOP/regress/cluster/trees.py" "$@"; }
+trees() { python3 -B "$TOP/regress/cluster/lib/trees.py" "$@"; }
 equal() { trees compare "$@" || fail "after example $number: trees differ: $*"; }
 has_quota() { dfsctl 2 quota "$1" | grep -q "^$1 .* 1.0G " || fail "no quota on $1"; }
 has_newest_version() { dfsctl 1 status >out && ! head -n 1 out | grep -q version; }

@@ -24,7 +24,7 @@
 [ "${URING-}" != yes ] || [ "$(uname -s)" = Linux ] || skip "io_uring needs Linux"
 cluster_up 3 -l -o "grpid yes"
 [ "${URING-}" != yes ] ||
-    cc -Wall -Wextra -shared -fPIC -pthread -o "$CLUSTER/uring.so" "$TOP/regress/cluster/uring.c" ||
+    cc -Wall -Wextra -shared -fPIC -pthread -o "$CLUSTER/uring.so" "$TOP/regress/cluster/lib/uring.c" ||
     fail "uring.c: cannot be compiled"
 
 relay=

@@ -20,8 +20,8 @@
 # shellcheck disable=SC2015
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
-# shellcheck source=regress/cluster/health.lib
-. "$TOP/regress/cluster/health.lib"
+# shellcheck source=regress/cluster/lib/health.lib
+. "$TOP/regress/cluster/lib/health.lib"
 cluster_up 3
 A=$(mnt 1) B=$(mnt 2) WWW=$CLUSTER/n2/www OUT=$CLUSTER/seen
 

@@ -17,8 +17,8 @@
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
-# shellcheck source=regress/cluster/health.lib
-. "$TOP/regress/cluster/health.lib"
+# shellcheck source=regress/cluster/lib/health.lib
+. "$TOP/regress/cluster/lib/health.lib"
 cluster_up 3
 mount_dfs() { mount_n=$1; shift; "$BIN/mount_dfs" -s "$(ctl sock "$mount_n")" "$@"; }
 NO_SPARE="critical: cluster: no redundancy: 2 of 3 voters working, 2 needed: bring node 3 back into service$"

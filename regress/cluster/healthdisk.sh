@@ -17,8 +17,8 @@
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
-# shellcheck source=regress/cluster/health.lib
-. "$TOP/regress/cluster/health.lib"
+# shellcheck source=regress/cluster/lib/health.lib
+. "$TOP/regress/cluster/lib/health.lib"
 cluster_up 3 -g 'reserve 64M'
 DISKFS=ext4 DISK_INODES=8192
 disks_up 4096 4096 2048

@@ -17,8 +17,8 @@
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
-# shellcheck source=regress/cluster/health.lib
-. "$TOP/regress/cluster/health.lib"
+# shellcheck source=regress/cluster/lib/health.lib
+. "$TOP/regress/cluster/lib/health.lib"
 cluster_up 3 -f 0
 grep -q '^net=netns' "$CLUSTER/cluster" || skip "no network namespaces"
 

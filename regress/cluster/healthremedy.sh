@@ -17,8 +17,8 @@
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
-# shellcheck source=regress/cluster/health.lib
-. "$TOP/regress/cluster/health.lib"
+# shellcheck source=regress/cluster/lib/health.lib
+. "$TOP/regress/cluster/lib/health.lib"
 cluster_join 3
 all_well 1
 

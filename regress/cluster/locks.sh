@@ -58,7 +58,7 @@ a2.leave()
 b.must("lock", "ex", 0, 0, True)
 b.must("lock", "un")
 
-# --- flock; lockkinds.sh compares it with fcntl
+# --- flock; programs/lockkinds.py compares it with fcntl
 a.must("flock", "sh")
 b.must("flock", "sh")
 c.must("flock", "ex", want="EAGAIN")

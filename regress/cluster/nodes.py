@@ -41,6 +41,8 @@ import threading
 import time
 import traceback
 
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "lib"))
+
 LIMIT = int(os.environ.get("LIMIT", "60"))
 CLUSTER = os.environ["CLUSTER"]
 MOUNTS = [f"{CLUSTER}/{name}/mnt" for name in

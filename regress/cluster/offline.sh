@@ -24,7 +24,7 @@ cluster_up 3
 
 out=$CLUSTER/archive
 says=$CLUSTER/says
-py() { python3 -B "$TOP/regress/cluster/offline.py" "$@"; }
+py() { python3 -B "$TOP/regress/cluster/programs/offline.py" "$@"; }
 # The names in $db, and once more the files that were written after the stamp.
 state() { find "$db" -name tmp -prune -o -print -type f -newer "$CLUSTER/stamp" -print 2>&1 | sort; }
 # offline STATUS ARGUMENT...: exports $db.  That must end with a status that matches STATUS, and
@@ -59,7 +59,7 @@ is_applied() { [ "$(cat "$(mnt 3)/last")" = "$1" ]; }
 "$BIN/dfsctl" -D "$CLUSTER/n1/db" export >/dev/null 2>"$CLUSTER/running" &
 running=$!
 top=$(mnt 1)
-python3 -B "$TOP/regress/cluster/trees.py" make "$top/tree" || fail "make"
+python3 -B "$TOP/regress/cluster/lib/trees.py" make "$top/tree" || fail "make"
 mkdir "$top/churn" "$top/w" || fail "mkdir"
 py churn "$top/churn" 1 || fail "churn"
 dfsctl 1 snapshot take old || fail "take"

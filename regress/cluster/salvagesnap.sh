@@ -24,7 +24,7 @@ cluster_up 1
 db=$CLUSTER/n1/db
 top=$(mnt 1)
 report=$CLUSTER/report
-py() { python3 -B "$TOP/regress/cluster/offline.py" "$@"; }
+py() { python3 -B "$TOP/regress/cluster/programs/offline.py" "$@"; }
 start() { { ctl start 1 && ctl wait 1; } || fail "start"; }
 run_salvage() { DFSD_LIBEXEC=$BIN "$BIN/dfsd" -d -f "$(ctl conf 1)" "$@" >"$report"; }
 salvage() { { run_salvage -S demo && cat "$report"; } || fail "salvage"; }

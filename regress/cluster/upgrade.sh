@@ -18,15 +18,15 @@
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
-# shellcheck source=regress/cluster/health.lib
-. "$TOP/regress/cluster/health.lib"
+# shellcheck source=regress/cluster/lib/health.lib
+. "$TOP/regress/cluster/lib/health.lib"
 OLD=${OLD:-$TOP/target/before}
 [ "$(uname -s)" = Linux ] || skip "needs /proc and cluster-wide locks"
 [ -x "$OLD/dfsd" ] || skip "the last release is not built: sh regress/before"
 
 # Of the last release.  A node can go back until all are upgraded.
 OLD_FORMAT=15 OLD_VERSION=18
-LOCKER=$TOP/regress/cluster/upgrade.py
+LOCKER=$TOP/regress/cluster/programs/upgrade.py
 
 # install_release N old|new: replaces the node's own programs.
 install_release() {

@@ -19,7 +19,10 @@
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
 
-webpage() { PYTHONPATH=$TOP/regress/bench python3 -B "$TOP/regress/cluster/webpage.py" "$@"; }
+webpage() {
+	PYTHONPATH=$TOP/regress/cluster:$TOP/regress/bench \
+	    python3 -B "$TOP/regress/cluster/programs/webpage.py" "$@"
+}
 
 umask 022
 cluster_up 1

@@ -12,7 +12,14 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""absent.py: the checks of absent.sh, run by nodes.py."""
+"""absent.py: a node that is stalled, paused, stopped or killed keeps its open files, and does not
+keep the space of the files that the others replace."""
+
+# setup: [ "$(uname -s)" = Linux ] || skip "needs fsfreeze"
+# cluster_up 3
+# setup: loops_up || skip "no loop devices"
+# time limit: 3 * LIMIT
+# afterwards: must_trees_equal .
 
 import os
 import subprocess

@@ -12,7 +12,13 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""adopt.py: the checks of adopt.sh, run by nodes.py."""
+"""adopt.py: at 95 % full, files that were removed, replaced, emptied or renamed are restored, and
+the restore is undone and repeated, without writing any file data."""
+
+# setup: export DFSD_SEGMENT_MIB=8
+# cluster_up 2 -g 'reserve 64M'
+# setup: disks_up 512 512
+# time limit: 3 * LIMIT
 
 import contextlib
 import glob

@@ -12,7 +12,11 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""adopted.py: the checks of adopted.sh, run by nodes.py."""
+"""adopted.py: open files and a resync find backing files that have changed their owner.  Such
+files keep no space through idle handles or preallocation."""
+
+# cluster_up 3
+# time limit: 3 * LIMIT
 
 import contextlib
 import glob

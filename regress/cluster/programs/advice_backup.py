@@ -12,7 +12,12 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""advice_backup.py: the checks of advice_backup.sh, run by nodes.py."""
+"""advice_backup.py: the advice of export, import, mirror and snapshot restore leads to the intended
+result, and loses no file."""
+
+# cluster_up 1 -g 'reserve 64M'
+# setup: tiny_disks_up 256
+# time limit: 5 * LIMIT
 
 import fcntl
 import gzip

@@ -51,7 +51,7 @@ def has_right_time():
     check(abs(os.stat(f"{A}/{fill(1)}").st_mtime - time.time()) < HOUR / 2)
 
 
-source = f"{TOP}/regress/cluster/clock.c"
+source = f"{TOP}/regress/cluster/lib/clock.c"
 subprocess.run(["cc", "-Wall", "-Wextra", "-shared", "-fPIC", "-o", LIBRARY, source], check=True)
 fill(1)
 start_with_own_clock(2)

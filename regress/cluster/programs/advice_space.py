@@ -12,7 +12,14 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""advice_space.py: the checks of advice_space.sh, run by nodes.py.  Node 3 has the smallest disk."""
+"""advice_space.py: follows the advice about disks and file systems that are full.
+
+Node 3 has the smallest disk."""
+
+# setup: export DFSD_SEGMENT_MIB=8 DFSD_DEAD_AFTER=5
+# cluster_up 3 -g 'reserve 64M'
+# setup: DISKFS=tmpfs DISK_INODES=4096
+# setup: disks_up 1024 1024 512
 
 import contextlib
 import errno

@@ -12,7 +12,12 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""advice_stalls.py: the checks of advice_stalls.sh, run by nodes.py."""
+"""advice_stalls.py: advice that dfsctl gives only after a long wait leads to the intended
+result.  A silent node is presumed dead after 20 seconds, in place of nine minutes."""
+
+# setup: export DFSD_DEAD_AFTER=20
+# cluster_up 3
+# setup: grep -q '^net=netns' "$CLUSTER/cluster" || skip "no network namespaces"
 
 import io
 import os

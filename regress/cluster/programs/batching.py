@@ -12,7 +12,19 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""batching.py: the checks of batching.sh, run by nodes.py."""
+"""batching.py: a follower whose acknowledgements come too late for the commits gets its entries in
+batches.  It still reads current data, and completes the quorum when the other follower dies.
+Nothing is lost if the leader dies while it holds back a batch.
+
+Runs alone."""
+
+# cluster_up 3
+# setup: grep -q '^net=netns' "$CLUSTER/cluster" || skip "no network namespaces"
+# setup: must_within "$LIMIT" dfsctl 1 transfer 1
+# setup: ctl far 30 3 || fail "far"
+# setup: ctl wait 1 2 3 || fail "not current"
+# time limit: 3 * LIMIT
+# afterwards: must_trees_equal .
 
 import json
 import os

@@ -12,7 +12,12 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""The program of cachelease.sh."""
+"""cachelease.py: no name or permission is used once a change to it has returned on another node:
+at a distance, cut off, and during restarts."""
+
+# setup: [ "$(uname -s)" = Linux ] || skip "needs network namespaces and io_uring"
+# cluster_up 3
+# time limit: 200
 
 import contextlib
 import errno

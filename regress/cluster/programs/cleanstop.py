@@ -12,7 +12,12 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""cleanstop.py: the checks of cleanstop.sh, run by nodes.py."""
+"""cleanstop.py: after a clean stop that directly follows a commit, the log continues in the same
+segment.  An additional one would reduce the capacity of a small disk.  A kill during the
+stop loses nothing."""
+
+# cluster_up 1 -o "ahead no"
+# time limit: 4 * LIMIT
 
 import contextlib
 import os

@@ -12,7 +12,12 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""confirm.py: the checks of confirm.sh, run by nodes.py."""
+"""confirm.py: a command that destroys something asks only with -I, is otherwise silent on
+stderr, and is logged with its user and result."""
+
+# setup: export SUDO_USER=anna LOGNAME=root
+# cluster_up 3 -j test
+# time limit: 300
 
 import json
 import os

@@ -12,7 +12,13 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""counter.py: the checks of counter.sh, run by nodes.py."""
+"""counter.py: three nodes increment one counter by conditional put while leaders are killed.
+Each update is counted once if it was acknowledged, never if it was refused, and at most once
+if its outcome is unknown.  ROUNDS is the number of kills."""
+
+# cluster_up 3
+# setup: export ROUNDS="${ROUNDS:-5}"
+# time limit: 1800
 
 import collections
 import os

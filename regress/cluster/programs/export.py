@@ -12,7 +12,14 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""export.py: the checks of export.sh, run by nodes.py."""
+"""export.py: dfsctl export and snapshot diff.  GNU tar, bsdtar and pax extract the archives.  A
+reader that stalls or dies harms nobody, and damage is either an error or listed."""
+
+# setup: [ "$(uname -s)" = Linux ] || skip "needs GNU tar and extended attributes"
+# setup: for program in bsdtar pax; do command -v $program >/dev/null || skip "no $program"; done
+# setup: export LC_ALL=C.UTF-8
+# cluster_up 1 -g "scrub 0"
+# time limit: 300
 
 import contextlib
 import io

@@ -12,7 +12,13 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""filling.py: the checks of filling.sh, run by nodes.py."""
+"""filling.py: with "ahead yes" only directories that the node has just created and is still
+filling are changed before the commit, and no user's calls there restart raftd."""
+
+# setup: [ "$(uname -s)" = Linux ] || skip "needs named pipes on the mount"
+# cluster_up 3 -o "ahead yes"
+# time limit: 4 * LIMIT
+# afterwards: must_trees_equal .
 
 import errno
 import os

@@ -12,7 +12,13 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""frozen.py: the checks of frozen.sh, run by nodes.py."""
+"""frozen.py: the disk of a node with "ahead yes" stalls while it fills a tree.  The node keeps
+its delegation, and still returns it on request with all that it has acknowledged."""
+
+# setup: [ "$(uname -s)" = Linux ] || skip "needs fsfreeze"
+# cluster_up 3 -o "ahead yes"
+# setup: loops_up || skip "no loop devices"
+# time limit: 3 * LIMIT
 
 import subprocess
 

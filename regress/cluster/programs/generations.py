@@ -12,7 +12,12 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""generations.py: the checks of generations.sh, run by nodes.py."""
+"""generations.py: inode numbers repeat after a recovery, a salvage and an import into a new
+cluster, but an old file handle then opens its own file or none."""
+
+# setup: [ "$(uname -s)" = Linux ] || skip "needs Linux"
+# cluster_up 3
+# time limit: 5 * LIMIT
 
 import ctypes
 import errno

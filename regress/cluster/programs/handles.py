@@ -12,7 +12,14 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""handles.py: the checks of handles.sh, run by nodes.py."""
+"""handles.py: a file handle opens its file on every node, also after a rename, and is stale once
+the file is removed.  It does not lead out of a mounted subtree."""
+
+# setup: [ "$(uname -s)" = Linux ] || skip "needs Linux"
+# cluster_up 3
+# setup: mkdir "$(mnt 1)/web" || fail "mkdir"
+# setup: mount_more 3 "$CLUSTER/web" 'subtree "/web"'
+# time limit: 5 * LIMIT
 
 import ctypes
 import errno

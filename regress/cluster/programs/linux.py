@@ -12,7 +12,13 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""linux.py: the checks of linux.sh, run by nodes.py."""
+"""linux.py: what containers and installers use on Linux: O_TMPFILE, birth times, the ioctls of
+lsattr(1), idmapped mounts, whiteouts, overlayfs.  Each where the kernel's FUSE has it."""
+
+# setup: [ "$(uname -s)" = Linux ] || skip "needs Linux"
+# cluster_up 2
+# time limit: 5 * LIMIT
+# afterwards: dfsctl 1 verify >/dev/null || fail "verify"
 
 import ctypes
 import errno

@@ -12,7 +12,12 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""lockkinds.py: the checks of lockkinds.sh, run by nodes.py."""
+"""lockkinds.py: flock(2) and fcntl(2) locks are independent, dfsctl lock conflicts with both,
+flock(2) upgrades as on a local file system, and a lock is free when close(2) returns."""
+
+# setup: [ "$(uname -s)" = Linux ] || skip "the kernel sends no lock requests"
+# cluster_up 3
+# time limit: 200
 
 import fcntl
 import os

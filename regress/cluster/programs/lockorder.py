@@ -12,7 +12,12 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""The program of lockorder.sh."""
+"""lockorder.py: lock waiters keep their order through a restart and a crash of raftd or fused."""
+
+# setup: [ "$(uname -s)" = Linux ] || skip "the kernel sends no lock requests"
+# setup: takes_over || skip "the kernel cannot resend requests"
+# cluster_up 3
+# time limit: 200
 
 import os
 import signal

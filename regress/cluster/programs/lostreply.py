@@ -12,7 +12,13 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""lostreply.py: the checks of lostreply.sh, run by nodes.py."""
+"""lostreply.py: fused or raftd is killed just before it replies.  No write error is swallowed, no
+handle is leaked, and no change is executed twice."""
+
+# setup: takes_over || skip "needs Linux 6.9"
+# setup: strace -o /dev/null true 2>/dev/null || skip "no strace"
+# cluster_up 3 -g "lock lease 3600" -o "timeout $((2 * LIMIT))" -o "ahead no"
+# time limit: 5 * LIMIT
 
 import contextlib
 import ctypes

@@ -12,7 +12,14 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""mappings.py: the checks of mappings.sh, run by nodes.py."""
+"""mappings.py: a shared mapping works right after another node has changed the file, and shows
+that change.  Linux before 6.6 refuses it on a descriptor that bypasses the page cache; there
+a private mapping is checked."""
+
+# setup: [ "$(uname -s)" = Linux ] || skip "needs Linux"
+# cluster_up 2
+# setup: mount_more 1 "$CLUSTER/n1/strict" "strict yes"
+# time limit: 5 * LIMIT
 
 import mmap
 import os

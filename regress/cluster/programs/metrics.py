@@ -12,7 +12,14 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""metrics.py: the checks of metrics.sh, run by nodes.py."""
+"""metrics.py: dfsctl show metrics is valid Prometheus text, has help, keeps its names, counts what
+happens, and answers when fused hangs or the quorum is lost."""
+
+# setup: PATH=$TOP/target/tools/bin:$PATH
+# setup: command -v promtool >/dev/null || echo "SKIPPED: $NAME: no promtool: the syntax is not checked"
+# cluster_up 3 -g "scrub 0"
+# setup: refused 1 "has no JSON form" -j show metrics
+# time limit: 4 * LIMIT
 
 import json
 import os

@@ -12,7 +12,13 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""metricswait.py: the checks of metricswait.sh, run by nodes.py."""
+"""metricswait.py: dfsctl show requests and the log of slow requests say what a request waits
+for."""
+
+# setup: [ "$(uname -s)" = Linux ] || skip "needs file locks"
+# setup: command -v strace >/dev/null || echo "SKIPPED: $NAME: no strace: a slow disk is not tested"
+# cluster_up 3 -o "ahead yes" -g "log slow 0"
+# time limit: 4 * LIMIT
 
 import errno
 import fcntl

@@ -12,7 +12,11 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""minfree.py: the checks of minfree.sh, run by nodes.py."""
+"""minfree.py: a user takes all the space and locks that users get, and root goes on."""
+
+# cluster_up 3
+# time limit: 3 * LIMIT
+# afterwards: must_trees_equal .
 
 import errno
 import fcntl

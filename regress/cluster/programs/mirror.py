@@ -12,7 +12,13 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""mirror.py: the checks of mirror.sh, run by nodes.py."""
+"""mirror.py: dfsctl mirror copies every attribute, rewrites only what has changed, follows no
+symbolic link, recovers from kill -9 and a full disk, and refuses what is not its own directory.
+It moves renamed files, warns of set-ID files, and refuses a new or rolled-back cluster."""
+
+# cluster_up 1
+# setup: mount_more 1 "$CLUSTER/snap" "snapshots yes"
+# time limit: 300
 
 import json
 import os

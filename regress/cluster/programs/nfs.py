@@ -12,7 +12,13 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""nfs.py: the checks of nfs.sh, run by nodes.py."""
+"""nfs.py: nfs-ganesha exports a mount with the configuration in dfs-guide(7).  When its address
+moves to the server on another node, the handles that a client has still work."""
+
+# setup: export GANESHA="$TOP/target/tools/ganesha"
+# setup: [ -x "$GANESHA/usr/bin/ganesha.nfsd" ] || skip "no nfs-ganesha"
+# cluster_up 2
+# time limit: 5 * LIMIT
 
 import contextlib
 import errno

@@ -12,7 +12,15 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""nginx.py: the checks of nginx.sh, run by nodes.py."""
+"""nginx.py: on each node, nginx serves from a bind mount in another mount namespace and a writer
+keeps a file open, while each node in turn is upgraded, has its raftd killed and is resynced.
+No request fails and no acknowledged write is lost.  The longest pauses are printed."""
+
+# setup: export SERVER="$TOP/target/tools/nginx/usr/sbin/nginx"
+# setup: [ -x "$SERVER" ] || skip "no nginx"
+# cluster_up 3 -o "ahead no"
+# setup: private_programs
+# afterwards: dfsctl 1 verify || fail "see above"
 
 import http.client
 import itertools

@@ -12,7 +12,13 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""outage.py: the checks of outage.sh, run by nodes.py."""
+"""outage.py: while raftd is away, wanted locks end with their lease and fused holds a limited
+amount of data.  Afterwards no change is executed that has timed out or has lost its lock."""
+
+# setup: [ "$(uname -s)" = Linux ] || skip "needs cluster-wide locks"
+# cluster_up 3 -g "lock lease 5" -o "timeout $((2 * LIMIT))" -o "ahead no"
+# setup: mount_more 3 "$CLUSTER/n3/short" "timeout 3"
+# time limit: 5 * LIMIT
 
 import contextlib
 import mmap

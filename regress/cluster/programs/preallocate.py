@@ -12,7 +12,16 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""preallocate.py: the checks of preallocate.sh, run by nodes.py."""
+"""preallocate.py: fallocate(2) hardly changes the size of the file system.  btrfs reports
+preallocated space as used only after a delay, for which raftd must allow.
+
+	DISKFS=name	file system of the data directory (btrfs)"""
+
+# setup: DISKFS=${DISKFS:-btrfs}
+# cluster_up 1
+# setup: loops_up || skip "no loop device with $DISKFS"
+# time limit: LIMIT
+# afterwards: ! grep "not preallocated\|cannot preallocate" "$(ctl log 1)" || fail "the disk lacked the space"
 
 import os
 import subprocess

@@ -12,7 +12,15 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""restore.py: the checks of restore.sh, run by nodes.py."""
+"""restore.py: dfsctl snapshot restore brings back every attribute, leaves unchanged files alone,
+can be undone as it says, and can be repeated after kill -9.  It fits into a tight quota or does
+not start, and says what it destroys."""
+
+# cluster_up 3
+# setup: mount_more 1 "$CLUSTER/snap" "snapshots yes"
+# setup: mount_more 2 "$CLUSTER/web" 'subtree "/web"'
+# time limit: 300
+# afterwards: must_trees_equal d
 
 import contextlib
 import fcntl

@@ -12,7 +12,15 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""revoked.py: the checks of revoked.sh, run by nodes.py."""
+"""revoked.py: a node with "ahead yes" is cut off or hangs while it fills a tree, and the leader
+revokes its delegation.  Without a conflict its pending changes are committed when it
+returns.  With one they are lost loudly.  Its mount and raftd last either way."""
+
+# cluster_up 3 -o "ahead yes"
+# setup: grep -q '^net=netns' "$CLUSTER/cluster" || skip "no network namespaces"
+# time limit: 5 * LIMIT
+# afterwards: must_trees_equal .
+# afterwards: dfsctl 2 verify || fail "see above"
 
 import errno
 import json

@@ -12,10 +12,19 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""roundtrips.py: the checks of roundtrips.sh, run by nodes.py.
+"""roundtrips.py: on a distant follower, an open needs no read barrier at the leader.  Nor do
+create, mkdir, chmod, unlink and rename, which take one log entry each.  Nor does a web page after
+another node has written an unrelated file or renamed an unrelated directory.
 
 On a busy machine a lease can lapse, and housekeeping adds log entries.  Each call is therefore
 repeated until it has reached its counts once."""
+
+# cluster_up 3
+# setup: grep -q '^net=netns' "$CLUSTER/cluster" || skip "no network namespaces"
+# setup: must_within "$LIMIT" dfsctl 1 transfer 1
+# setup: ctl far 40 3 || fail "far"
+# setup: ctl wait 1 2 3 || fail "not current"
+# time limit: 3 * LIMIT
 
 import itertools
 import json

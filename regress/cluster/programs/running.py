@@ -12,7 +12,11 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""running.py: the checks of running.sh, run by nodes.py."""
+"""running.py: a program that runs on one node cannot be opened for writing on another."""
+
+# setup: [ "$(uname -s)" = Linux ] || skip "the kernel does not tell of execve(2)"
+# cluster_up 3 -o "ahead no"
+# time limit: 200
 
 import errno
 import os

@@ -12,7 +12,14 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""signals.py: the checks of signals.sh, run by nodes.py."""
+"""signals.py: a signal ends a wait for a lock, and any call that is stalled, also in threaded
+programs and without a quorum.  Handled signals disturb no call that makes progress.
+
+The lock lease and the timeout are long, because a call that no signal ends must outlast LIMIT."""
+
+# setup: [ "$(uname -s)" = Linux ] || skip "the kernel sends no INTERRUPT"
+# cluster_up 3 -g "lock lease 120" -o "timeout 120"
+# time limit: 200
 
 import ctypes
 import errno

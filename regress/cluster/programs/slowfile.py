@@ -12,7 +12,17 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""slowfile.py: the checks of slowfile.sh, run by nodes.py."""
+"""slowfile.py: every change of one backing file hangs on all nodes.  Only its readers and heavy
+writers wait, and they never get old data.  Other files, locks and the leader are unaffected.
+dfsctl health reports the queue.
+
+The timeout is long, because the calls that are meant to wait must outlast the test."""
+
+# setup: command -v strace >/dev/null || skip "no strace"
+# cluster_up 3 -o "timeout 600"
+# setup: for n in $NODE_LIST; do mount_more "$n" "$CLUSTER/n$n/hasty" "timeout 3"; done
+# time limit: 3 * LIMIT
+# afterwards: must_trees_equal .
 
 import contextlib
 import errno

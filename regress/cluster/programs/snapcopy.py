@@ -12,7 +12,13 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""snapcopy.py: the checks of snapcopy.sh, run by nodes.py."""
+"""snapcopy.py: an overwrite or a truncation that has no space for its copy fails by itself, and
+not at close.  It changes nothing, and works again once the snapshot is dropped."""
+
+# cluster_up 1 -g 'reserve 64M'
+# setup: disks_up 640
+# setup: mount_more 1 "$CLUSTER/snap" "snapshots yes"
+# time limit: 120
 
 import errno
 import json

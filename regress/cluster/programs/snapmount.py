@@ -12,7 +12,14 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""snapmount.py: the checks of snapmount.sh, run by nodes.py."""
+"""snapmount.py: the snapshot mount.  Each node shows every snapshot as the tree was, from the
+moment at which it is taken until it is dropped, and also without a quorum."""
+
+# cluster_up 3 -o "ahead yes"
+# setup: for n in $NODE_LIST; do mount_more "$n" "$CLUSTER/n$n/snap" "snapshots yes"; done
+# setup: mount_more 2 "$CLUSTER/n2/home" "$(printf 'snapshots public\n\tsubtree /home')"
+# setup: mount_more 1 "$CLUSTER/n1/hasty" "timeout 3"
+# time limit: 300
 
 import contextlib
 import errno

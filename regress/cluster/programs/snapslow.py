@@ -12,7 +12,14 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""snapslow.py: the checks of snapslow.sh, run by nodes.py."""
+"""snapslow.py: on a disk with slow flushes, a truncation that copies data for a snapshot outlasts a
+short timeout, because it reports progress often enough."""
+
+# setup: command -v strace >/dev/null || skip "no strace"
+# cluster_up 1
+# setup: mount_more 1 "$CLUSTER/n1/snap" "snapshots yes"
+# setup: mount_more 1 "$CLUSTER/n1/hasty" "timeout 3"
+# time limit: 2 * LIMIT
 
 import os
 import re

@@ -12,7 +12,12 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""snapspace.py: the checks of snapspace.sh, run by nodes.py."""
+"""snapspace.py: when space is short, scheduled snapshots are dropped after their grace time, if
+that ends the shortage; never the newest, or a held one."""
+
+# cluster_up 1 -g 'reserve 64M'
+# setup: disks_up 512
+# time limit: 4 * LIMIT
 
 import errno
 import json

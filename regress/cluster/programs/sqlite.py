@@ -12,7 +12,14 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""The program of sqlite.sh."""
+"""sqlite.py: SQLite in WAL mode loses no committed row, whichever mounts use it or fail."""
+
+# setup: [ "$(uname -s)" = Linux ] || skip "the kernel sends no lock requests"
+# setup: python3 -c "import sqlite3" || skip "no SQLite"
+# cluster_up 3 -g "lock lease 5"
+# setup: mount_more 1 "$CLUSTER/second" ""
+# setup: mount_more 1 "$CLUSTER/short" "timeout 3"
+# time limit: 200
 
 import contextlib
 import errno

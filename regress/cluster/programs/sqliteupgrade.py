@@ -12,7 +12,16 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""The program of sqliteupgrade.sh."""
+"""sqliteupgrade.py: SQLite in WAL mode loses no row beside the last release, or in an upgrade."""
+
+# setup: [ "$(uname -s)" = Linux ] || skip "the kernel sends no lock requests"
+# setup: OLD=${OLD:-$TOP/target/before}
+# setup: [ -x "$OLD/dfsd" ] || skip "the last release is not built: sh regress/before"
+# setup: python3 -c "import sqlite3" || skip "no SQLite"
+# setup: export NEW="$BIN"
+# setup: BIN=$OLD
+# cluster_up 3
+# setup: private_programs
 
 import json
 import os

@@ -12,7 +12,13 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""stalled.py: the program of stalled.sh, run by nodes.py."""
+"""stalled.py: a log that grows while the disk is slow leaves the space that queued copies need, so
+apply never stops, and no acknowledged data is lost."""
+
+# setup: command -v strace >/dev/null || skip "no strace"
+# setup: export DFSD_SEGMENT_MIB=8
+# cluster_up 3 -o "timeout 15"
+# setup: tiny_disks_up 224 224 224
 
 import contextlib
 import errno

@@ -12,7 +12,14 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""top.py: the checks of top.sh, run by nodes.py."""
+"""top.py: dfsctl top names the node, user, process and path behind a load, shows paths only to
+root, and names the nodes that cannot report.  The metrics count the bytes of a mount."""
+
+# cluster_up 3
+# setup: refused 1 "not a number from 1 to 30" top -w 0
+# setup: refused 1 "not a number from 1 to 100" top -n 101
+# setup: refused 1 "not ops, read, write or time" top -o size
+# time limit: 4 * LIMIT
 
 import fcntl
 import json

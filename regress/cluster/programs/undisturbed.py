@@ -12,7 +12,13 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""undisturbed.py: the checks of undisturbed.sh, run by nodes.py."""
+"""undisturbed.py: a change on another node leaves the mounts and working
+directories inside the tree alone.  They follow a renamed directory, and a new
+owner can use the file as soon as the change has arrived."""
+
+# setup: [ "$(uname -s)" = Linux ] || skip "needs mount namespaces"
+# cluster_up 3
+# time limit: 200
 
 import fcntl
 import os

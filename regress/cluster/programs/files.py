@@ -12,7 +12,11 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""files_commands.py: the checks of files.sh, run by nodes.py."""
+"""files.py: dfsctl get, put, ls, rm and txn, beside the mounts.  Bad input and a client that
+dies or stalls change nothing and leave nothing behind."""
+
+# cluster_up 3
+# time limit: 300
 
 import os
 import pty

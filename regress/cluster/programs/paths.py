@@ -12,8 +12,19 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""paths.py: the program of paths.sh, for nodes.py.  Each case runs a call on d/x and a change of
+"""paths.py: every pair of a call by path and a change on another node, one after
+the other and at the same time, gives a result of the local file system.
+RTT puts that many milliseconds between the nodes, and URING=yes calls through io_uring.
+
+Each case runs a call on d/x and a change of
 that path in a tree of its own.  Its result is the outcome of both and the tree afterwards."""
+
+# setup: [ "$(uname -s)" = Linux ] || skip "OpenBSD does not retry after ESTALE"
+# cluster_up 3
+# setup: [ -z "${RTT-}" ] || { ctl far "$RTT" 1 2 3 && ctl wait 1 2 3; } || fail "ctl far"
+# setup: FUSED=$(ctl pids 1 | awk '$1 == "fused" { print $2 }')
+# setup: export FUSED
+# time limit: 600
 
 import errno
 import os
