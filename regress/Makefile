@@ -24,6 +24,8 @@ STATIC =	lint fmt advice debian index kernel-locks man semantics walls
 BUILDING =	clippy install before openbsd arm64-check fuzz packages-cargo packages-deb packages-upgrade
 
 LIST =	sh cluster/list
+# For "make cluster".
+SUBJECT =	all
 
 .PHONY: all setup build demo test regress checks full thorough ahead kernels arm64 services bench compare
 .PHONY: $(STATIC) $(BUILDING) unit sim packages cluster openbsd-kit clean
@@ -129,8 +131,12 @@ sim:
 packages: packages-cargo
 	@PROFILE=release $(MAKE) packages-upgrade
 
-cluster: setup before
-	@sh cluster/run
+# The first command refuses an unknown subject before anything is built.
+cluster:
+	@$(LIST) $(SUBJECT) >/dev/null
+	@sh ./setup
+	@sh ./checks before || [ $$? -eq 77 ]
+	@sh cluster/run $(SUBJECT)
 
 bench:
 	@sh ./setup bench
