@@ -19,6 +19,7 @@ use super::*;
 use common::checksum::{BAD, UNVERIFIED};
 use common::snapshot::SnapshotKind;
 use raftd::fs::snapshot::is_copy;
+use raftd::store::damage::NextRepair;
 
 const INO: InodeNo = InodeNo(2);
 const MIB: u64 = 1 << 20;
@@ -81,7 +82,7 @@ fn marked(node: &Node, copy: InodeNo, marker: u32) -> Vec<u64> {
 }
 
 fn is_queued(node: &Node, copy: InodeNo) -> bool {
-    node.store.damage.next(Some((INO, u64::MAX))) == Ok((copy, 0))
+    node.store.damage.next(Some((INO, u64::MAX))) == NextRepair::Due((copy, 0))
 }
 
 fn corrupt(path: &Path, offset: u64) {

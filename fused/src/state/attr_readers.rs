@@ -30,9 +30,10 @@
 use common::fs::{Attr, Time};
 use std::time::{Duration, Instant};
 
-/// Changes that are closer than this indicate contention, and contention ends after this time.
+/// An inode's replies get a zero TTL if several threads have read one version of its attributes,
+/// and the next version appears within this time.  They get a TTL again this long afterwards.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Contention also ends after this many replies, which limits the cost for busy readers.
+/// The most replies that get a zero TTL for one such change.  It limits the cost for busy readers.
 const REPLIES_MAX: u32 = 4096;
 /// The replies without a TTL after an invalidation.  Linux discards those that were in flight.
 const REPLIES_AFTER_INVALIDATION: u32 = 8;
@@ -88,8 +89,8 @@ impl AttrReaders {
         self.with_ttl = None;
     }
 
-    /// Records a GETATTR that shows `attr` to thread `pid`.  Contention begins, or is extended, if
-    /// that is a change soon after several threads have read the previous version.
+    /// Records a GETATTR that shows `attr` to thread `pid`.  If that is a change soon after several
+    /// threads have read the previous version, the following replies get a zero TTL.
     pub fn note_getattr(&mut self, pid: u32, attr: &Attr, now: Instant) {
         let new = Sent::new(pid, attr);
         if let Some((last, since)) = &mut self.last {

@@ -118,24 +118,27 @@ impl Execution<'_, '_> {
         self.tx.save(REAP, &InodeNo(0), "orphan cursor")
     }
 
-    /// Drops sessions that have gone from up to `max` more orphans, and frees those left unheld.
+    /// Continues the background pass over the orphans with the next `max` of them.  Removes the
+    /// sessions that have ended from their holders, and frees each orphan that has no holder left.
     pub(super) fn reap(&mut self, max: u32) -> MetaResult<()> {
         let Some(first) = self.tx.load::<InodeNo>(REAP, "orphan cursor")? else {
             return Ok(());
         };
         let max = (max as usize).min(BATCH_MAX);
-        let some = page(self.tx, first, max)?;
-        let next = some.last().map(|(last, _)| InodeNo(last.0 + 1));
-        let all = some.len() < max;
+        let orphans = page(self.tx, first, max)?;
+        let next = orphans.last().map(|(last, _)| InodeNo(last.0 + 1));
+        let is_last_page = orphans.len() < max;
         let live = session::holders(self.tx)?;
-        for (ino, sessions) in some {
+        for (ino, sessions) in orphans {
             let possible = absence::possible_holders(self.tx, &live, ino)?;
             self.retain(ino, sessions, |s| possible.contains(s))?;
         }
-        match next {
-            _ if all => self.tx.delete(REAP),
-            Some(next) => self.tx.save(REAP, &next, "orphan cursor"),
-            None => Ok(()),
+        if is_last_page {
+            self.tx.delete(REAP)
+        } else if let Some(next) = next {
+            self.tx.save(REAP, &next, "orphan cursor")
+        } else {
+            Ok(())
         }
     }
 

@@ -40,7 +40,8 @@ const SUSPEND_MIN: Duration = Duration::from_millis(50);
 /// A leader stops its heartbeats when their answers have been too late for a lease for this long.
 const LATE_MAX: Duration = Duration::from_secs(5);
 
-// A reply is late if its age is between the two.
+// `check_quorum` counts a quorum as late if its last acknowledgement is older than LEASE but newer
+// than LATE_MAX, so that range must not be empty.
 const _: () = assert!(LEASE.as_millis() < LATE_MAX.as_millis());
 
 /// The state of the leader lease and the read leases, in both roles.  It is created before

@@ -35,7 +35,7 @@ use crate::fs::snapshot::is_copy;
 use crate::metrics::{REPAIRS, REPAIR_FAILURES};
 use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch, PeerMsg};
 use crate::raft::Consensus;
-use crate::store::damage::ExtentId;
+use crate::store::damage::{ExtentId, NextRepair};
 use crate::store::datadir::scrub::Progress;
 use crate::store::pause::PausedFile;
 use crate::store::Store;
@@ -97,13 +97,12 @@ pub async fn run(consensus: Consensus) {
     let mut has_failed = false;
     loop {
         let at @ (ino, extent) = match damage.next(last) {
-            Ok(at) => at,
-            // No extent is due yet.
-            Err(Some(due)) => {
+            NextRepair::Due(at) => at,
+            NextRepair::Later(due) => {
                 let _ = timeout_at(due, damage.reported.notified()).await;
                 continue;
             }
-            Err(None) => {
+            NextRepair::Idle => {
                 damage.reported.notified().await;
                 continue;
             }

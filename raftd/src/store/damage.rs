@@ -85,6 +85,17 @@ impl SuspectExtent {
     }
 }
 
+/// What the repair task does next.
+#[derive(Debug, PartialEq, Eq)]
+pub enum NextRepair {
+    /// This extent is due.
+    Due(ExtentId),
+    /// No extent is due before this time.
+    Later(Instant),
+    /// The queue is empty.
+    Idle,
+}
+
 /// The repair queue.  It also tracks writes that race with a repair or the scrub.
 #[derive(Default)]
 pub struct DamageMap {
@@ -106,16 +117,17 @@ impl DamageMap {
         self.reported.notify_one();
     }
 
-    /// The next due extent after `after`, round robin.  Otherwise the time when the first is due.
-    pub fn next(&self, after: Option<ExtentId>) -> Result<ExtentId, Option<Instant>> {
+    /// Chooses the next extent to repair: the first after `after` that is due, round robin.
+    pub fn next(&self, after: Option<ExtentId>) -> NextRepair {
         let extents = self.extents.lock();
         let now = Instant::now();
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let mut all = extents.range((from, Bound::Unbounded)).chain(&*extents);
-        match all.find(|(_, extent)| extent.due <= now) {
-            Some((at, _)) => Ok(*at),
-            None => Err(extents.values().map(|extent| extent.due).min()),
+        if let Some((at, _)) = all.find(|(_, extent)| extent.due <= now) {
+            return NextRepair::Due(*at);
         }
+        let first_due = extents.values().map(|extent| extent.due).min();
+        first_due.map_or(NextRepair::Idle, NextRepair::Later)
     }
 
     /// Delays the next attempt after a failed repair, the longer the older the last report is.

@@ -87,7 +87,7 @@ pub fn main(args: Args, socket: &Path, as_json: bool, with_names: bool) -> Outco
     let name = socket.display().to_string();
     let watchdog = Watchdog::start(options.limit, move || {
         let remedy = "check the disk of the data directory and the log, or restart dfsd";
-        let health = Health::unserved("hung", "raftd does not answer", &name, remedy);
+        let health = Health::local_failure("hung", "raftd does not answer", &name, remedy);
         std::process::exit(health.print(options).into());
     });
     let health = query(socket);
@@ -103,7 +103,7 @@ fn query(socket: &Path) -> Health {
         // OpenBSD also refuses a connection when the listen backlog is full.
         Err(e) if matches!(e.kind(), NotFound | ConnectionRefused) => {
             let cause = format!("{name}: {}", reason(&e));
-            return Health::unserved("down", "dfsd is not running", &cause, "start dfsd");
+            return Health::local_failure("down", "dfsd is not running", &cause, "start dfsd");
         }
         Err(e) => return Health::unknown(format!("connect: {name}: {}", reason(&e))),
     };
@@ -151,12 +151,13 @@ impl Health {
         }
     }
 
-    /// The local node is certainly of no use, whatever the state of its peers.
-    fn unserved(kind: &str, what: &str, cause: &str, remedy: &str) -> Health {
-        let text = format!("{what}: {cause}");
+    /// The report for a local daemon that is down or hung, and so cannot be asked.  It has one
+    /// problem, which is critical whatever the state of the other nodes.
+    fn local_failure(kind: &str, summary: &str, cause: &str, remedy: &str) -> Health {
+        let text = format!("{summary}: {cause}");
         let problem = CtlProblem::new(Severity::Critical, kind, text, remedy);
         Health {
-            summary: what.into(),
+            summary: summary.into(),
             ..Health::new(Records {
                 problems: vec![problem.of(NodeId(0))],
                 ..Records::default()

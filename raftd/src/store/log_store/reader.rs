@@ -227,7 +227,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
     {
         let shared = self.shared.clone();
         let entries = EntryStream::start(shared.clone(), bounds(&range), None);
-        let entries = entries.map_ok(move |entry| DeferredPayload::substitute(&shared, entry));
+        let entries = entries.map_ok(move |entry| defer_large_payload(&shared, entry));
         entries.map_err(|err| match err {
             StreamError::IoError(err) => err,
             other => io::Error::other(other),
@@ -257,18 +257,17 @@ struct DeferredPayload {
     index: u64,
 }
 
-impl DeferredPayload {
-    fn substitute(shared: &Arc<LogShared>, mut entry: Entry) -> Entry {
-        if let EntryPayload::Normal(command) = &mut entry.payload {
-            let payload = &mut command.payload;
-            if matches!(payload.at, Location::Memory(_)) && payload.len > PREFETCH_PAYLOAD_MAX {
-                let shared = shared.clone();
-                let index = entry.log_id.index;
-                payload.at = Location::Log(Arc::new(DeferredPayload { shared, index }));
-            }
+/// Replaces a large payload that `entry` holds in memory by a `DeferredPayload`.
+fn defer_large_payload(shared: &Arc<LogShared>, mut entry: Entry) -> Entry {
+    if let EntryPayload::Normal(command) = &mut entry.payload {
+        let payload = &mut command.payload;
+        if matches!(payload.at, Location::Memory(_)) && payload.len > PREFETCH_PAYLOAD_MAX {
+            let shared = shared.clone();
+            let index = entry.log_id.index;
+            payload.at = Location::Log(Arc::new(DeferredPayload { shared, index }));
         }
-        entry
     }
+    entry
 }
 
 impl Stored for DeferredPayload {

@@ -93,7 +93,7 @@ impl ActiveSegment {
     }
 
     /// Whether this is the log's very first segment, which names itself as its predecessor.
-    fn genesis(&self) -> bool {
+    fn starts_log(&self) -> bool {
         self.base.prev.segment == self.segment.id()
     }
 }
@@ -296,7 +296,7 @@ impl Recovery<'_> {
             self.rewrite_in_place(newest, &tail)?;
             tail = scan_tail(newest)?;
         }
-        let durable = if tail.has_mark || newest.genesis() {
+        let durable = if tail.has_mark || newest.starts_log() {
             WalPos::new(newest_id, tail.from)
         } else {
             newest.base.prev
@@ -364,14 +364,17 @@ impl Recovery<'_> {
         })
     }
 
-    /// Replays the segments that the bases link, up to `durable`.  Returns the chain there.
+    /// Replays the log up to `durable`, and returns the chain checksum at that position.  The base
+    /// record of each segment says where the previous segment ends, so the segments are found
+    /// backwards from `durable`, and then replayed from the oldest.
     fn replay_to(&mut self, durable: WalPos) -> Result<u32, WalError> {
         // Where each segment's part of the log ends, newest first.
         let mut ends = vec![durable];
         let mut id = durable.segment;
         while let Some(active) = self.active.get(&id) {
             let prev = active.base.prev;
-            if active.genesis() || prev.segment > id || !self.active.contains_key(&prev.segment) {
+            let has_previous = prev.segment <= id && self.active.contains_key(&prev.segment);
+            if active.starts_log() || !has_previous {
                 break;
             }
             id = prev.segment;

@@ -23,8 +23,9 @@
 //! - dfsd's lookup process has the parent open.  It opens the ancestors first, one at a time.
 //! - A thread has the parent locked and waits for the child, or has locked both, as unveil(2) does.
 //!   The lookup process then waits for the same GETATTR.  fused cannot see locks, so it concludes
-//!   this when the child's finder has been stuck for `STUCK_TIME`, and the lookup process has begun
-//!   its open(2) and shown no progress for `STUCK_TICKS`.  A pause of all of fused is one tick.
+//!   this when the child's *finder*, the thread that last looked it up, has been stuck for
+//!   `STUCK_TIME`, and the lookup process has begun its open(2) and shown no progress for
+//!   `STUCK_TICKS`.  A pause of all of fused is one tick.
 //!
 //! If that conclusion is wrong and the kernel does lose a vnode, no later call may wait for it, or
 //! the hang would spread upward.  So its LOOKUP fails, as do the GETATTRs of the directories below it.
@@ -48,9 +49,11 @@ const STUCK_TIME: Duration = Duration::from_millis(50);
 const STUCK_TICKS: u32 = 3;
 /// An unused directory is closed after this time, or the mount would stay busy.
 const IDLE: Duration = Duration::from_secs(1);
-/// For this long after its LOOKUP, a finder's own GETATTR may belong to the same system call.
+/// If a thread sends a GETATTR for a directory within this time after it looked that directory up,
+/// both requests may belong to one system call, which still has the parent locked.
 const CALL_TIME: Duration = Duration::from_secs(1);
-/// For this long after a takeover, a thread may be a finder that only the predecessor knew.
+/// For this long after a takeover, a parent may still be locked by a thread whose LOOKUP the
+/// previous fused answered, and of which this process therefore has no record.
 const TAKEOVER_TIME: Duration = Duration::from_secs(2);
 /// The most directories that are opened for one job, before the next one has its turn.
 const STEPS_MAX: usize = 64;
