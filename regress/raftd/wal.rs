@@ -496,7 +496,7 @@ fn reads_return_the_latest_entry_at_each_index() {
                     block(log.truncate_after(Some(log_id(terms[&(some - 1)], some - 1)))).unwrap();
                     terms.split_off(&some);
                     next = some;
-                    term = term + 1;
+                    term += 1;
                 }
                 1 if first < some => {
                     wait_until("all is on disk", || *log.flushed().borrow() + 1 >= next);

@@ -53,7 +53,7 @@ impl RaftdChannel {
         else {
             return false;
         };
-        *offset = *offset + held.len() as u64;
+        *offset += held.len() as u64;
         *len = data.len() as u32;
         if *of != id || continuation != *next || held.len() + data.len() > SMALL_PAYLOAD_MAX {
             return false;

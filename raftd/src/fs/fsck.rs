@@ -394,8 +394,8 @@ impl Fsck<'_> {
             return Ok(());
         };
         let dir = self.dirs.entry(parent).or_default();
-        dir.entries = dir.entries - 1;
-        dir.subdirs = dir.subdirs - 1;
+        dir.entries -= 1;
+        dir.subdirs -= 1;
         let mut tx = self.meta.write();
         tx.delete(&name_key(parent, &name))?;
         tx.delete(&key2(BY_COOKIE, parent.0, cookie.0))

@@ -231,8 +231,10 @@ impl Execution<'_, '_> {
             return Err(FsError::NoSpace.into());
         }
         let tree = TreeNo(self.index);
-        let mut quota = Quota::default();
-        quota.root = ino;
+        let mut quota = Quota {
+            root: ino,
+            ..Quota::default()
+        };
         quota.limit.set(bytes, inodes);
         put(self.tx, tree, &quota)?;
         self.adopt(tree, ino, &mut inode)?;

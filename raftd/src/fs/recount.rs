@@ -62,8 +62,8 @@ impl Execution<'_, '_> {
             sup.extra_records += inode.extra_records();
             if inode.tree != TreeNo::NONE {
                 let (blocks, inodes) = trees.entry(inode.tree).or_default();
-                *blocks = *blocks + inode.blocks();
-                *inodes = *inodes + 1;
+                *blocks += inode.blocks();
+                *inodes += 1;
             }
         }
         for item in self.tx.range(&[], &[EXTENT])? {

@@ -365,10 +365,10 @@ pub(super) mod tests {
         for_all(|mut u, b, blocks| {
             let bytes = (blocks * BLOCK).min(u.backlog.bytes).min(u.disk.free);
             let files = blocks.min(u.backlog.files).min(u.disk.inodes_free);
-            u.backlog.bytes = u.backlog.bytes - bytes;
-            u.disk.free = u.disk.free - bytes;
-            u.backlog.files = u.backlog.files - files;
-            u.disk.inodes_free = u.disk.inodes_free - files;
+            u.backlog.bytes -= bytes;
+            u.disk.free -= bytes;
+            u.backlog.files -= files;
+            u.disk.inodes_free -= files;
             budget(&u) == b
         });
     }

@@ -94,8 +94,9 @@ pub fn fits_copies(meta: &Meta, ino: InodeNo, mut bytes: Range<u64>) -> OpResult
         let Some(last) = copies.extents.last() else {
             return Ok(());
         };
-        files = files + copies.size().0;
-        blocks = blocks + copies.size().1;
+        let (new_files, new_blocks) = copies.size();
+        files += new_files;
+        blocks += new_blocks;
         check_space(&sup, files, blocks)?;
         bytes.start = (last.number + 1) * EXTENT_BYTES;
     }

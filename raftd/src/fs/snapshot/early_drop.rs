@@ -107,7 +107,7 @@ impl Execution<'_, '_> {
         }
         for snapshot in list(self.tx)?.into_iter().filter(|s| ids.contains(&s.id)) {
             self.drop_snapshot(snapshot.id)?;
-            drops.dropped = drops.dropped + 1;
+            drops.dropped += 1;
             drops.last_dropped = snapshot.name;
         }
         drops.announced.clear();

@@ -245,8 +245,8 @@ impl Window {
         let mut groups: Vec<Vec<&Pending>> = Vec::new();
         for (i, p) in self.pending.iter().enumerate().skip(skip).take(BATCH_OPS) {
             let len = p.payload.len as usize + p.op.body_len();
-            bytes = bytes + len;
-            group_bytes = group_bytes + len;
+            bytes += len;
+            group_bytes += len;
             let is_blocked = self.blocked && p.op.is_mutation();
             if is_blocked || bytes > BATCH_BYTES && last.is_some() {
                 break;

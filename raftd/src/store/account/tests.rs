@@ -138,8 +138,8 @@ impl Node {
         if available >= SEGMENT && self.disk.inodes_free > 0 {
             // The reserve covers one segment between two reports.
             self.report();
-            self.disk.free = self.disk.free - SEGMENT;
-            self.disk.inodes_free = self.disk.inodes_free - 1;
+            self.disk.free -= SEGMENT;
+            self.disk.inodes_free -= 1;
             self.segments += 1;
         }
     }
@@ -238,8 +238,8 @@ impl Follower {
             if (Use::Segment { size, is_cow }).available(self.disk) < SEGMENT {
                 return false;
             }
-            self.files = self.files + 1;
-            self.disk.free = self.disk.free - SEGMENT;
+            self.files += 1;
+            self.disk.free -= SEGMENT;
         }
         self.segments.push_back(bytes);
         true
@@ -257,8 +257,8 @@ impl Follower {
             self.files = kept;
         }
         Use::Apply.available(self.disk).checked_sub(bytes)?;
-        self.disk.free = self.disk.free - bytes;
-        self.used = self.used + bytes;
+        self.disk.free -= bytes;
+        self.used += bytes;
         self.account.set_usage(self.used, capacity);
         self.applied += 1;
         Some(())

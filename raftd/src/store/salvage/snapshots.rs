@@ -72,9 +72,8 @@ impl Salvage<'_> {
         let found = if database.is_loss_known() && !snapshots::depend_on(database.lost()) {
             if all.is_empty() {
                 return Ok(());
-            } else {
-                self.remove_damaged(stage, next).map(Some)
             }
+            self.remove_damaged(stage, next).map(Some)
         } else {
             Ok(None)
         };

@@ -199,7 +199,7 @@ fn walk(bytes: &[u8], salt: u64, end: usize) -> Vec<(usize, ScanItem<'_>)> {
             if at + HEADER_LEN > bytes.len() {
                 break;
             }
-            let is_blank = at % PAGE == 0 && bytes.get(at..at + PAGE) == Some(&ZEROS);
+            let is_blank = at.is_multiple_of(PAGE) && bytes.get(at..at + PAGE) == Some(&ZEROS);
             at += if is_blank { PAGE } else { 8 };
             continue;
         };

@@ -267,8 +267,8 @@ impl Kernel {
             let len = bytes.len().min(part.len() - filled);
             part[filled..][..len].copy_from_slice(&bytes[..len]);
             bytes.drain(..len);
-            total = total + len;
-            filled = filled + len;
+            total += len;
+            filled += len;
             *passed = passed.or(fd.take_if(|_| len > 0));
             if !bytes.is_empty() {
                 to = &mut to[1..];

@@ -59,9 +59,11 @@ pub fn attr_of(reply: FsRep) -> Attr {
 
 /// A truncation, or without a size only a change of the modification time.
 pub fn setattr(ino: InodeNo, size: Option<u64>) -> FsOp {
-    let mut set = SetAttr::default();
-    set.size = size;
-    set.mtime = Some(SetTime::Now);
+    let set = SetAttr {
+        size,
+        mtime: Some(SetTime::Now),
+        ..SetAttr::default()
+    };
     FsOp::Setattr {
         ino,
         set,

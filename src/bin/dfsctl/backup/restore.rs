@@ -234,7 +234,7 @@ impl Job {
             match tree.find(session, &path)? {
                 Some(node) if node.attr.is_dir() => {
                     parent = node;
-                    depth = depth + 1;
+                    depth += 1;
                 }
                 Some(_) => return Err(Failure::error("not a directory").at(escape(&path.0))),
                 None => break,

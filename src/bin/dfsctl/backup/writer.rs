@@ -528,8 +528,8 @@ impl Writer {
         for handle in handles {
             handle.0.borrow_mut().steps.insert(step.number);
         }
-        self.steps = self.steps + 1;
-        self.bytes = self.bytes + step.bytes;
+        self.steps += 1;
+        self.bytes += step.bytes;
         let build = move |step: &Step| {
             let ino = |at| step.handles.get(at).and_then(Handle::ino);
             build(std::array::from_fn(|at| ino(at).unwrap_or_default()))
@@ -584,8 +584,8 @@ impl Writer {
             return Ok(());
         };
         if Rc::strong_count(&step) == 1 {
-            self.steps = self.steps - 1;
-            self.bytes = self.bytes - step.bytes;
+            self.steps -= 1;
+            self.bytes -= step.bytes;
         }
         match (result, step.handles.first()) {
             (Ok(FsRep::Entry { attr, .. }), Some(created)) if created.ino().is_none() => {

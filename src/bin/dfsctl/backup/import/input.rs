@@ -86,7 +86,7 @@ impl<'a> Input<'a> {
         }
         let range = self.start..self.start + len;
         self.start = range.end;
-        self.position = self.position + len as u64;
+        self.position += len as u64;
         let bytes = self.buffer.get(range).unwrap_or_default();
         self.crc = crc32c::crc32c_append(self.crc, bytes);
         Ok(bytes)

@@ -167,7 +167,7 @@ pub fn verify(mut archive: Archive<'_>) -> Outcome<Vec<String>> {
     }
     while let Some(member) = archive.next()? {
         model.add(&member)?;
-        members = members + 1;
+        members += 1;
         bytes = bytes.saturating_add(member.size);
     }
     let kind = match &archive.begin {

@@ -333,7 +333,7 @@ impl Sum {
         plan.demand.values += steps.name().len() as u64;
         let tally = new.map_or(&mut plan.removed, |_| &mut plan.replaced);
         let size = u64::from(old.attr.is_file()) * old.attr.size;
-        tally.names = tally.names + 1;
+        tally.names += 1;
         tally.bytes = tally.bytes.saturating_add(size);
         if self.reused.contains(&ino) {
             return;

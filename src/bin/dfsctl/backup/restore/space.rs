@@ -164,8 +164,8 @@ fn discount_zeros(session: &mut Session, plan: &mut Plan, shortage: &Shortage) -
         }
         file.data = data.min(file.data);
         file.is_exact = true;
-        unread = unread - before;
-        excess = excess - (before - i128::from(file.data));
+        unread -= before;
+        excess -= before - i128::from(file.data);
         if excess <= 0 {
             break;
         }
