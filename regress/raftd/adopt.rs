@@ -245,26 +245,27 @@ fn a_later_snapshot_does_not_prevent_an_adoption() {
 
 #[test]
 fn a_salvage_prefers_the_recorded_owner_to_an_outdated_orphan() {
-    use raftd::fs::{fsck, inode::inode_key};
+    use raftd::fs::fsck;
+    use raftd::meta::schema::{key, INODE};
     let mut m = Model::new();
     let (old, id) = saved_file(&mut m);
     m.run(unlink(ROOT, "f"), b"").unwrap();
     let stray =
         m.t.meta
             .read()
-            .get(&inode_key(old))
+            .get(&key(INODE, old.0))
             .unwrap()
             .unwrap()
             .to_vec();
     m.release();
     let new = m.create("f");
     m.adopt(new, id, old).unwrap();
-    m.t.meta.write().put(&inode_key(old), stray);
-    m.t.meta.write().delete(&inode_key(new)).unwrap();
+    m.t.meta.write().put(&key(INODE, old.0), stray);
+    m.t.meta.write().delete(&key(INODE, new.0)).unwrap();
     assert_eq!(fsck::snapshots::remove_all(&m.t.meta).unwrap(), []);
     let v = m.t.meta.read();
     assert_eq!(file::owner(&v, old).unwrap(), Some(new));
-    assert_eq!(v.get(&inode_key(old)).unwrap(), None);
+    assert_eq!(v.get(&key(INODE, old.0)).unwrap(), None);
 }
 
 #[test]

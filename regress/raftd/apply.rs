@@ -33,7 +33,7 @@ use raftd::fs::{
     OpError, Outcome, Reply, Verdict,
 };
 use raftd::meta::digest::DigestSum;
-use raftd::meta::{digest_of, Meta, View};
+use raftd::meta::{digest_of, schema, Meta, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
@@ -1427,7 +1427,7 @@ fn wrong_counters_are_recounted() {
     let mut file = inode::load(&t.meta.read(), f).unwrap();
     let size = file.size();
     file.contents = Contents::Backing { size, blocks: 0 };
-    let key = inode::inode_key(f);
+    let key = schema::key(schema::INODE, f.0);
     t.meta.write().save(&key, &file, "inode").unwrap();
     let e = t.effects(setattr(f, self::size(5000)));
     assert!(e.changes.contains(&Change::Miscounted));

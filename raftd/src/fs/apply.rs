@@ -24,10 +24,17 @@ use super::inode_set::InodeSet;
 use super::namespace::directory;
 use super::op::{Class, Command, Op};
 use super::superblock::{self, Superblock};
+use super::versioned::RawAccess;
 use super::{absence, delegation, lock, minfree, revoked, session, trim};
 use crate::meta::{MetaResult, WriteView};
 use common::fs::{Cred, FsError, InodeNo, SessionId, Time, S_IFDIR};
 use common::transaction::Abort;
+
+/// The raw access of `init`: a store without a superblock has no snapshots.
+#[derive(Clone, Copy)]
+struct NewStore;
+
+impl RawAccess for NewStore {}
 
 /// Creates the root directory and the superblock, unless the store has them.
 pub fn init(tx: &mut WriteView<'_>) -> MetaResult<()> {
@@ -37,7 +44,7 @@ pub fn init(tx: &mut WriteView<'_>) -> MetaResult<()> {
     let mode = S_IFDIR | 0o755;
     let contents = directory(InodeNo::ROOT);
     let root = Inode::new(mode, contents, Cred::default(), Time::default());
-    inode::put(tx, InodeNo::ROOT, &root)?;
+    inode::put(tx, InodeNo::ROOT, &root, NewStore)?;
     let sup = Superblock {
         next_ino: InodeNo(InodeNo::ROOT.0 + 1),
         used_inodes: 1,

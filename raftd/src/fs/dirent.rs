@@ -17,8 +17,9 @@
 
 use super::error::OpResult;
 use super::inode::{self, kind_bits, kind_byte, Contents, Inode};
+use super::versioned::{RawAccess, VersionedKey};
 use crate::meta::schema::{key, key2, BY_COOKIE, BY_NAME};
-use crate::meta::{number, MetaError, MetaResult, View, WriteView};
+use crate::meta::{decode, number, MetaError, MetaResult, View, WriteView};
 use common::fs::{Attr, Cookie, Dirent, FsError, InodeNo, NAME_MAX, S_IFDIR};
 use serde::{Deserialize, Serialize};
 
@@ -54,8 +55,8 @@ pub(super) struct CookieRecord<'a> {
     pub name: &'a [u8],
 }
 
-pub(super) fn name_key(parent: InodeNo, name: &[u8]) -> Vec<u8> {
-    [&key(BY_NAME, parent.0)[..], name].concat()
+pub(super) fn name_key(parent: InodeNo, name: &[u8]) -> VersionedKey<Vec<u8>> {
+    VersionedKey::new([&key(BY_NAME, parent.0)[..], name].concat())
 }
 
 pub(super) fn find(v: &View<'_>, parent: InodeNo, name: &[u8]) -> MetaResult<Option<NameRecord>> {
@@ -63,7 +64,8 @@ pub(super) fn find(v: &View<'_>, parent: InodeNo, name: &[u8]) -> MetaResult<Opt
     if name.len() > NAME_MAX {
         return Ok(None);
     }
-    v.load(&name_key(parent, name), "dirent")
+    let value = name_key(parent, name).get(v)?;
+    value.map(|value| decode(value, "dirent")).transpose()
 }
 
 /// Writes both records of an entry, replacing any with the same name and cookie.
@@ -74,10 +76,11 @@ pub(super) fn set(
     cookie: Cookie,
     ino: InodeNo,
     mode: u32,
+    access: impl RawAccess,
 ) -> MetaResult<()> {
     let kind = kind_byte(mode);
     let entry = NameRecord { ino, kind, cookie };
-    tx.save(&name_key(parent, name), &entry, "dirent")?;
+    tx.save(name_key(parent, name).bytes(access), &entry, "dirent")?;
     let listed = CookieRecord { ino, kind, name };
     tx.save(&key2(BY_COOKIE, parent.0, cookie.0), &listed, "dirent")
 }
@@ -90,6 +93,7 @@ pub(super) fn insert(
     name: &[u8],
     ino: InodeNo,
     mode: u32,
+    access: impl RawAccess,
 ) -> MetaResult<()> {
     let Contents::Directory {
         cookie, entries, ..
@@ -100,7 +104,7 @@ pub(super) fn insert(
     let at = *cookie;
     cookie.0 += 1;
     *entries += 1;
-    set(tx, parent, name, at, ino, mode)
+    set(tx, parent, name, at, ino, mode, access)
 }
 
 /// Deletes both records of an entry, by name and by readdir cookie.  The caller saves `dir`.
@@ -110,12 +114,13 @@ pub(super) fn remove(
     dir: &mut Inode,
     name: &[u8],
     entry: &NameRecord,
+    access: impl RawAccess,
 ) -> MetaResult<()> {
     match &mut dir.contents {
         Contents::Directory { entries, .. } if *entries > 0 => *entries -= 1,
         _ => return Err(MetaError::Corrupt("directory")),
     }
-    tx.delete(&name_key(parent, name))?;
+    tx.delete(name_key(parent, name).bytes(access))?;
     tx.delete(&key2(BY_COOKIE, parent.0, entry.cookie.0))
 }
 

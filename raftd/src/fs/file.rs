@@ -25,8 +25,9 @@
 //! A file has at most one owner, its only writer.  Its number comes from the counter of inodes and
 //! is never reused, and its data version only rises.
 
-use super::inode::{self, inode_key, Inode};
-use crate::meta::schema::{key, FILE};
+use super::inode::{self, Inode};
+use super::versioned::RawAccess;
+use crate::meta::schema::{key, FILE, INODE};
 use crate::meta::{decode, MetaResult, View, WriteView};
 use common::fs::InodeNo;
 use serde::{Deserialize, Serialize};
@@ -109,6 +110,7 @@ pub(super) fn put_hidden(
     tx: &mut WriteView<'_>,
     file: FileNo,
     hidden: Option<&Inode>,
+    access: impl RawAccess,
 ) -> MetaResult<()> {
     let state = hidden.map_or(State::Removed, |inode| State::Hidden {
         size: inode.size(),
@@ -117,8 +119,8 @@ pub(super) fn put_hidden(
     });
     match (record(tx, file)?, hidden) {
         (Some(_), _) => set_state(tx, file, state),
-        (None, Some(inode)) => inode::put(tx, file, inode),
-        (None, None) => inode::delete(tx, file),
+        (None, Some(inode)) => inode::put(tx, file, inode, access),
+        (None, None) => inode::delete(tx, file, access),
     }
 }
 
@@ -164,7 +166,7 @@ pub fn get_from<T: AsRef<[u8]>>(
             .map_or(State::Owned(file), |it| it.state)
         {
             State::Owned(ino) => {
-                let inode = read(&inode_key(ino))?.map(|it| Inode::decode(it.as_ref()));
+                let inode = read(&key(INODE, ino.0))?.map(|it| Inode::decode(it.as_ref()));
                 inode
                     .transpose()?
                     .filter(|it| it.backing(ino) == Some(file))

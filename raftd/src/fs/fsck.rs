@@ -31,6 +31,7 @@ use super::inode::{self, kind_bits, Contents, Inode};
 use super::op::{Command, Op};
 use super::payload::Payload;
 use super::quota::Quota;
+use super::versioned::RawAccess;
 use super::{apply, file, superblock, trim, Effects};
 use crate::meta::pages::LostKeys;
 use crate::meta::schema::{
@@ -46,6 +47,12 @@ const DURABLE_TAGS: &[u8] = b"!siYdcexqazjpbRSBUQTGDWIFMZ";
 /// Records that are read at a time, and bytes of changes that are kept in memory.
 const BATCH: usize = 1000;
 const OVERLAY_MAX: usize = 16 << 20;
+
+/// The raw access of a salvage, whose caller has removed the snapshots that a loss affects.
+#[derive(Clone, Copy)]
+struct Repair;
+
+impl RawAccess for Repair {}
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
@@ -116,7 +123,7 @@ fn put_inode(tx: &mut WriteView<'_>, ino: InodeNo, inode: &Inode) -> MetaResult<
     if has_snapshots && !inode.is_hidden() {
         execute(tx, |exec| exec.put_inode(ino, inode)).map(drop)
     } else {
-        inode::put(tx, ino, inode)
+        inode::put(tx, ino, inode, Repair)
     }
 }
 
@@ -171,7 +178,7 @@ pub fn import_stray(
             if !new.is_dir() {
                 new.mode &= !(S_ISUID | S_ISGID);
             }
-            inode::put(tx, ino, &new)?;
+            inode::put(tx, ino, &new, Repair)?;
             Ok(Some(ino))
         }
         BY_NAME => {
@@ -253,8 +260,8 @@ pub fn run(meta: &Meta, notes: &mut Notes, time: Time, last: InodeNo) -> MetaRes
         let root = inode::get(&tx, InodeNo::ROOT)?;
         apply::init(&mut tx)?;
         match root {
-            Some(root) => inode::put(&mut tx, InodeNo::ROOT, &root)?,
-            None => inode::delete(&mut tx, InodeNo::ROOT)?,
+            Some(root) => inode::put(&mut tx, InodeNo::ROOT, &root, Repair)?,
+            None => inode::delete(&mut tx, InodeNo::ROOT, Repair)?,
         }
     }
     for_each(meta, &[BY_COOKIE], |key, value| {
@@ -317,7 +324,7 @@ impl Fsck<'_> {
             Some(_) => tx.delete(key),
             None => {
                 let mode = kind_bits(entry.kind);
-                dirent::set(&mut tx, parent, entry.name, cookie, entry.ino, mode)
+                dirent::set(&mut tx, parent, entry.name, cookie, entry.ino, mode, Repair)
             }
         }
     }
@@ -351,7 +358,15 @@ impl Fsck<'_> {
             return tx.delete(key);
         };
         if !is_listed {
-            dirent::set(&mut tx, parent, name, entry.cookie, entry.ino, inode.mode)?;
+            dirent::set(
+                &mut tx,
+                parent,
+                name,
+                entry.cookie,
+                entry.ino,
+                inode.mode,
+                Repair,
+            )?;
         }
         self.link(parent, name, entry.cookie, entry.ino, inode.is_dir());
         Ok(())
@@ -380,7 +395,7 @@ impl Fsck<'_> {
             return Ok(());
         }
         self.note(ino, "owner, mode and times lost");
-        inode::put(tx, ino, &placeholder(S_IFDIR, self.time))
+        inode::put(tx, ino, &placeholder(S_IFDIR, self.time), Repair)
     }
 
     /// Unlinks a directory that is its own ancestor, as records of different ages can make it.
@@ -397,7 +412,7 @@ impl Fsck<'_> {
         dir.entries -= 1;
         dir.subdirs -= 1;
         let mut tx = self.meta.write();
-        tx.delete(&name_key(parent, &name))?;
+        tx.delete(name_key(parent, &name).bytes(Repair))?;
         tx.delete(&key2(BY_COOKIE, parent.0, cookie.0))
     }
 
@@ -426,7 +441,7 @@ impl Fsck<'_> {
         let mut tx = meta.write();
         for ino in &mut unlinked {
             let file = file::of(&tx, *ino)?;
-            inode::delete(&mut tx, std::mem::replace(ino, file))?;
+            inode::delete(&mut tx, std::mem::replace(ino, file), Repair)?;
         }
         if unnamed.is_empty() {
             return Ok(unlinked);
@@ -440,7 +455,12 @@ impl Fsck<'_> {
             }
             name = format!("lost+found.{n}").into_bytes();
         }
-        inode::put(&mut tx, lost_found, &placeholder(S_IFDIR, self.time))?;
+        inode::put(
+            &mut tx,
+            lost_found,
+            &placeholder(S_IFDIR, self.time),
+            Repair,
+        )?;
         self.add(&mut tx, InodeNo::ROOT, &name, (lost_found, S_IFDIR, true))?;
         for file in unnamed {
             self.note(file.0, "name lost");
@@ -460,7 +480,7 @@ impl Fsck<'_> {
         let last = self.dirs.get(&parent).map_or(0, |dir| dir.last_cookie);
         let cookie = FIRST_COOKIE.max(Cookie(last + 1));
         self.link(parent, name, cookie, ino, is_dir);
-        dirent::set(tx, parent, name, cookie, ino, mode)
+        dirent::set(tx, parent, name, cookie, ino, mode, Repair)
     }
 
     /// Corrects the link, block, entry and extended attribute counts of an inode.

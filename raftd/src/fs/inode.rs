@@ -17,6 +17,7 @@
 //! come first.
 
 use super::error::OpResult;
+use super::versioned::{RawAccess, VersionedKey};
 use crate::meta::schema::{key, INODE};
 use crate::meta::{decode, number, MetaError, MetaResult, View, WriteView};
 use common::fs::{
@@ -31,8 +32,8 @@ pub const BIRTH_SINCE: u16 = 16;
 /// No other record begins like this, because it would be a mode of more than 21 bits.
 const OTHER_FILE: [u8; 3] = [0xff; 3];
 
-pub fn inode_key(ino: InodeNo) -> [u8; 9] {
-    key(INODE, ino.0)
+pub(super) fn inode_key(ino: InodeNo) -> VersionedKey<[u8; 9]> {
+    VersionedKey::new(key(INODE, ino.0))
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -247,12 +248,12 @@ impl Inode {
 }
 
 pub fn get(v: &View<'_>, ino: InodeNo) -> MetaResult<Option<Inode>> {
-    v.get(&inode_key(ino))?.map(Inode::decode).transpose()
+    inode_key(ino).get(v)?.map(Inode::decode).transpose()
 }
 
 /// Returns up to `limit` inodes in order of their numbers, starting at `from`.
 pub fn list(v: &View<'_>, from: InodeNo, limit: usize) -> MetaResult<Vec<(InodeNo, Inode)>> {
-    let inodes = v.range(&inode_key(from), &[INODE])?.map(|record| {
+    let inodes = v.range(&key(INODE, from.0), &[INODE])?.map(|record| {
         let (key, value) = record?;
         Ok((InodeNo(number(key, 1)?), Inode::decode(value)?))
     });
@@ -270,21 +271,26 @@ pub(super) fn linked(v: &View<'_>, ino: InodeNo) -> MetaResult<Inode> {
     get(v, ino)?.ok_or(MetaError::Corrupt("dirent"))
 }
 
-/// Stores an inode.  A change that snapshots must not see needs `Execution::put_inode` instead.
-pub(super) fn put(tx: &mut WriteView<'_>, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
+/// Stores an inode without saving a version.  An operation calls `Execution::put_inode` instead.
+pub(super) fn put(
+    tx: &mut WriteView<'_>,
+    ino: InodeNo,
+    inode: &Inode,
+    access: impl RawAccess,
+) -> MetaResult<()> {
+    let key = inode_key(ino);
     match inode.other_file {
-        None => put_after(tx, ino, (), inode),
-        file => put_after(tx, ino, (OTHER_FILE, file), inode),
+        None => put_after(tx, key.bytes(access), (), inode),
+        file => put_after(tx, key.bytes(access), (OTHER_FILE, file), inode),
     }
 }
 
 fn put_after(
     tx: &mut WriteView<'_>,
-    ino: InodeNo,
+    key: &[u8],
     prefix: impl Serialize,
     inode: &Inode,
 ) -> MetaResult<()> {
-    let key = &inode_key(ino);
     match (&inode.birth, inode.generation) {
         (None, _) => tx.save(key, &(prefix, inode), "inode"),
         (Some(birth), 0) => tx.save(key, &(prefix, inode, birth), "inode"),
@@ -292,8 +298,12 @@ fn put_after(
     }
 }
 
-pub(super) fn delete(tx: &mut WriteView<'_>, ino: InodeNo) -> MetaResult<()> {
-    tx.delete(&inode_key(ino))
+pub(super) fn delete(
+    tx: &mut WriteView<'_>,
+    ino: InodeNo,
+    access: impl RawAccess,
+) -> MetaResult<()> {
+    tx.delete(inode_key(ino).bytes(access))
 }
 
 pub fn getattr(v: &View<'_>, ino: InodeNo) -> OpResult<Attr> {

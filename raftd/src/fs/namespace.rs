@@ -143,7 +143,7 @@ impl Execution<'_, '_> {
         umask: u32,
     ) -> OpResult<Reply> {
         let ino = self.allocate_in(parent, &dir, &mut inode, umask)?;
-        dirent::insert(self.tx, parent, &mut dir, name, ino, inode.mode)?;
+        self.insert_entry(parent, &mut dir, name, ino, inode.mode)?;
         dir.nlink += u32::from(inode.is_dir());
         self.put_dir(parent, &mut dir, name, None)?;
         Ok(created(inode.attr(ino)))
@@ -267,7 +267,7 @@ impl Execution<'_, '_> {
         inode.ctime = self.time;
         self.put_inode(ino, &inode)?;
         self.inode_changed(ino, None);
-        dirent::insert(self.tx, parent, &mut dir, name, ino, inode.mode)?;
+        self.insert_entry(parent, &mut dir, name, ino, inode.mode)?;
         self.put_dir(parent, &mut dir, name, None)?;
         Ok(created(inode.attr(ino)))
     }

@@ -21,7 +21,7 @@
 use super::effects::Change;
 use super::execution::Execution;
 use super::extent::Freed;
-use super::inode::{self, inode_key, Contents, Inode};
+use super::inode::{self, Contents, Inode};
 use super::{absence, session};
 use crate::meta::schema::{key, ORPHAN, REAP};
 use crate::meta::{MetaError, MetaResult, View};
@@ -60,7 +60,7 @@ impl Execution<'_, '_> {
         debug_assert_eq!(inode.nlink, 0, "an orphan has no name");
         let sessions = absence::possible_holders(self.tx, &session::holders(self.tx)?, ino)?;
         if sessions.is_empty() {
-            self.preserve(ino, &inode_key(ino))?;
+            self.preserve_inode(ino)?;
             return self.free(ino, inode);
         }
         self.put_inode(ino, inode)?;
@@ -153,10 +153,9 @@ impl Execution<'_, '_> {
     }
 
     /// Deletes an inode with its data, attributes and locks, and releases its space.  If a snapshot
-    /// needs its backing file, a hidden inode takes its place.  The inode gets no version: a
-    /// snapshot that was taken after it lost its last name cannot reach it.
+    /// needs its backing file, a hidden inode takes its place.
     fn free(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
-        inode::delete(self.tx, ino)?;
+        self.delete_orphan(ino)?;
         match inode.contents {
             Contents::Backing { .. } if inode.other_file.is_some() || self.has_versions(ino)? => {
                 self.disown(inode.file(ino), inode)?;

@@ -238,7 +238,7 @@ impl Execution<'_, '_> {
         quota.limit.set(bytes, inodes);
         put(self.tx, tree, &quota)?;
         self.adopt(tree, ino, &mut inode)?;
-        inode::put(self.tx, ino, &inode)?;
+        self.put_quota_tree(ino, inode.tree)?;
         Ok(Reply::Done)
     }
 
@@ -353,7 +353,7 @@ impl Execution<'_, '_> {
                 let mut inode = inode::linked(self.tx, *ino)?;
                 if inode.tree != tree {
                     self.adopt(tree, *ino, &mut inode)?;
-                    inode::put(self.tx, *ino, &inode)?;
+                    self.put_quota_tree(*ino, inode.tree)?;
                 }
             }
             match found.last() {

@@ -134,7 +134,7 @@ impl Execution<'_, '_> {
             Some(to) => self.replace_entry(new_parent, new_name, &to, from.ino, mode)?,
             None => {
                 let new_dir = r.get_mut(new_parent)?;
-                dirent::insert(self.tx, new_parent, new_dir, new_name, from.ino, mode)?;
+                self.insert_entry(new_parent, new_dir, new_name, from.ino, mode)?;
             }
         }
         if is_dir {

@@ -79,14 +79,12 @@ impl Execution<'_, '_> {
     /// because a user may have set its atime since.  Changes no ctime.
     pub(super) fn update_atime(&mut self, inodes: &[(InodeNo, Time)]) -> OpResult<Reply> {
         for (ino, ctime) in inodes {
-            let Some(mut inode) = inode::get(self.tx, *ino)? else {
+            let Some(inode) = inode::get(self.tx, *ino)? else {
                 continue;
             };
             let attr = inode.attr(*ino);
             if inode.ctime == *ctime && !inode.is_hidden() && self.time.sec >= atime_due(&attr) {
-                inode.atime = self.time;
-                // Saves no version, or reading the tree would copy it.
-                inode::put(self.tx, *ino, &inode)?;
+                self.put_atime(*ino, self.time)?;
                 self.inode_changed(*ino, None);
             }
         }

@@ -248,7 +248,7 @@ impl Execution<'_, '_> {
                 check_removable(old, false)?;
                 self.replace_entry(parent, name, entry, ino, inode.mode)?;
             }
-            None => dirent::insert(self.tx, parent, &mut dir, name, ino, inode.mode)?,
+            None => self.insert_entry(parent, &mut dir, name, ino, inode.mode)?,
         }
         self.put_dir(parent, &mut dir, name, place.entry.map(|entry| entry.ino))?;
         if let Some((entry, old)) = old {

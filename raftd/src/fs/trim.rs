@@ -26,7 +26,7 @@ use super::effects::DataOp;
 use super::execution::Execution;
 use super::extent::{self, Freed};
 use super::file::{self, FileNo};
-use super::inode::{self, Contents};
+use super::inode::Contents;
 use crate::meta::schema::{key, TRIM};
 use crate::meta::{MetaResult, View};
 use common::fs::{InodeNo, TreeNo, BLOCK};
@@ -111,7 +111,7 @@ impl Execution<'_, '_> {
             self.effects.data.push(DataOp::Truncate { ino, size });
         }
         let ino = file::owner(self.tx, ino)?.unwrap_or(ino);
-        inode::put(self.tx, ino, &inode)?;
+        self.put_block_count(ino, inode.contents_blocks())?;
         if freed.all {
             self.inode_changed(ino, None);
         }

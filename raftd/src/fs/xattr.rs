@@ -25,6 +25,7 @@ use super::inode::{self, Inode};
 use super::op::PermCheck;
 use super::payload::Payload;
 use super::setattr::must_own;
+use super::versioned::VersionedKey;
 use crate::meta::schema::{key, XATTR};
 use crate::meta::{MetaError, MetaResult, View};
 use common::fs::{Cred, FsError, InodeNo, KillPriv, BLOCK, INLINE_MAX, S_IFDIR, S_IFLNK, S_IFREG};
@@ -35,14 +36,14 @@ use common::xattr::{
 
 const RWX: u32 = 0o777;
 
-pub(super) fn xattr_key(ino: InodeNo, name: &[u8]) -> Vec<u8> {
-    [&key(XATTR, ino.0)[..], name].concat()
+pub(super) fn xattr_key(ino: InodeNo, name: &[u8]) -> VersionedKey<Vec<u8>> {
+    VersionedKey::new([&key(XATTR, ino.0)[..], name].concat())
 }
 
 pub fn get(v: &View<'_>, ino: InodeNo, name: &[u8]) -> OpResult<Vec<u8>> {
     inode::load(v, ino)?;
     namespace(name)?;
-    let value = v.get(&xattr_key(ino, name))?;
+    let value = xattr_key(ino, name).get(v)?;
     Ok(value.ok_or(FsError::NoAttr)?.to_vec())
 }
 
@@ -102,7 +103,7 @@ impl Execution<'_, '_> {
         }
         check_kind(namespace, &inode)?;
         check_owner(namespace, &inode, check)?;
-        let exists = self.tx.get(&xattr_key(ino, name))?.is_some();
+        let exists = xattr_key(ino, name).get(self.tx)?.is_some();
         match how {
             XattrMode::Create if exists => return Err(FsError::Exists.into()),
             XattrMode::Replace if !exists => return Err(FsError::NoAttr.into()),
@@ -127,7 +128,7 @@ impl Execution<'_, '_> {
         let mut inode = inode::load(self.tx, ino)?;
         let namespace = namespace(name)?;
         check_owner(namespace, &inode, check)?;
-        if self.tx.get(&xattr_key(ino, name))?.is_none() {
+        if xattr_key(ino, name).get(self.tx)?.is_none() {
             return match namespace {
                 // Removing an absent ACL succeeds, because the mode acts as a minimal ACL.
                 Namespace::AclAccess | Namespace::AclDefault => Ok(Reply::Attr(inode.attr(ino))),
@@ -155,7 +156,7 @@ impl Execution<'_, '_> {
         value: Option<Vec<u8>>,
     ) -> OpResult<()> {
         let key = xattr_key(ino, name);
-        let old = self.tx.get(&key)?.map(|old| cost(name, old));
+        let old = key.get(self.tx)?.map(|old| cost(name, old));
         let new = value.as_ref().map(|new| cost(name, new));
         let left = match inode.xattrs.checked_sub(old.unwrap_or(0)) {
             Some(left) => left,
@@ -183,12 +184,9 @@ impl Execution<'_, '_> {
         self.free_records(before);
         self.charge(inode.tree, -(before as i64), 0)?;
         inode.xattrs = total;
-        if old.is_some() || value.is_some() {
-            self.preserve(ino, &key)?;
-        }
         match value {
-            Some(value) => self.tx.put(&key, value),
-            None if old.is_some() => self.tx.delete(&key)?,
+            Some(value) => self.put_versioned(ino, &key, value)?,
+            None if old.is_some() => self.delete_versioned(ino, &key)?,
             None => {}
         }
         Ok(())
@@ -199,7 +197,7 @@ impl Execution<'_, '_> {
         self.miscounted = true;
         let mut bytes = 0;
         for name in names(self.tx, ino)?.iter().filter(|name| *name != but) {
-            let value = self.tx.get(&xattr_key(ino, name))?;
+            let value = xattr_key(ino, name).get(self.tx)?;
             bytes += value.map_or(0, |value| cost(name, value));
         }
         Ok(bytes)
@@ -238,15 +236,13 @@ impl Execution<'_, '_> {
             return Ok(());
         }
         let key = xattr_key(ino, ACL_ACCESS);
-        let Some(old) = self.tx.get(&key)? else {
+        let Some(old) = key.get(self.tx)? else {
             return Ok(());
         };
         let mut acl = stored(old)?;
         acl.chmod(inode.mode);
-        self.preserve(ino, &key)?;
         // The size is unchanged, so no counter needs updating.
-        self.tx.put(&key, acl.encode());
-        Ok(())
+        self.put_versioned(ino, &key, acl.encode())
     }
 
     /// Derives the ACLs, `mode` and `xattrs` of a new inode from the default ACL of its directory.
@@ -263,7 +259,7 @@ impl Execution<'_, '_> {
         }
         let default = match dir.xattrs {
             0 => None,
-            _ => self.tx.get(&xattr_key(parent, ACL_DEFAULT))?,
+            _ => xattr_key(parent, ACL_DEFAULT).get(self.tx)?,
         };
         let Some(default) = default else {
             inode.mode &= !(umask & RWX);
@@ -282,7 +278,7 @@ impl Execution<'_, '_> {
     /// Stores the inherited ACLs of a new inode, which has already been charged for them.
     pub(super) fn put_inherited(&mut self, ino: InodeNo, acls: InheritedAcls) {
         for (name, acl) in acls.into_iter().flatten() {
-            self.tx.put(&xattr_key(ino, name), acl);
+            self.put_inherited_acl(ino, name, acl);
         }
     }
 
@@ -308,9 +304,8 @@ impl Execution<'_, '_> {
         ino: InodeNo,
         inode: &mut Inode,
     ) -> OpResult<()> {
-        let acl = self
-            .tx
-            .get(&xattr_key(from, ACL_ACCESS))?
+        let acl = xattr_key(from, ACL_ACCESS)
+            .get(self.tx)?
             .map(<[u8]>::to_vec);
         self.put_xattr(ino, inode, ACL_ACCESS, acl)
     }
@@ -321,9 +316,7 @@ impl Execution<'_, '_> {
             return Ok(());
         }
         for name in names(self.tx, ino)? {
-            let key = xattr_key(ino, &name);
-            self.preserve(ino, &key)?;
-            self.tx.delete(&key)?;
+            self.delete_versioned(ino, &xattr_key(ino, &name))?;
         }
         self.free_inline(inode.xattr_blocks());
         self.charge(inode.tree, -(inode.xattr_blocks() as i64), 0)

@@ -14,7 +14,7 @@
 
 //! Backing files in a salvage: each gets one owner, or is hidden, whichever records are lost.
 
-use super::{flush, for_each, for_each_inode, placeholder, put_inode, BATCH};
+use super::{flush, for_each, for_each_inode, placeholder, put_inode, Repair, BATCH};
 use crate::fs::dirent::decode_listed;
 use crate::fs::file::{self, FileNo, FileRecord};
 use crate::fs::inode::{self, Contents, Inode};
@@ -61,8 +61,8 @@ pub fn set_file(
 /// Deletes the inode of a backing file.  `run` later deletes the records that refer to it.
 pub fn remove(tx: &mut WriteView<'_>, file: FileNo) -> MetaResult<()> {
     match file::owner(tx, file)? {
-        Some(ino) => inode::delete(tx, ino),
-        None => file::put_hidden(tx, file, None),
+        Some(ino) => inode::delete(tx, ino, Repair),
+        None => file::put_hidden(tx, file, None, Repair),
     }
 }
 
@@ -110,10 +110,10 @@ fn claim(tx: &mut WriteView<'_>, ino: InodeNo) -> MetaResult<()> {
         return Ok(());
     }
     match file::get(tx, file)? {
-        Some(rival) if rival.data_version > data_version => return inode::delete(tx, ino),
+        Some(rival) if rival.data_version > data_version => return inode::delete(tx, ino, Repair),
         Some(_) => remove(tx, file)?,
         // The record names an owner whose inode is lost, and which gets a new one later.
-        None if file::record(tx, file)?.is_some() => return inode::delete(tx, ino),
+        None if file::record(tx, file)?.is_some() => return inode::delete(tx, ino, Repair),
         None => {}
     }
     if file == ino {
@@ -132,7 +132,7 @@ pub(super) fn check_records(meta: &Meta) -> MetaResult<()> {
             (Some(_), None) => tx.delete(key),
             (None, Some(old)) => {
                 let new = Inode::hidden(old.size(), extent::count(&tx, file)?, old.data_version);
-                file::put_hidden(&mut tx, file, Some(&new))
+                file::put_hidden(&mut tx, file, Some(&new), Repair)
             }
             _ => Ok(()),
         }

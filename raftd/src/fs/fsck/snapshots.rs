@@ -18,7 +18,7 @@
 //! "unchanged".  So after the loss of any record of a file, no snapshot can be trusted, and
 //! `remove_all` is the only choice.  Otherwise the state machine removes snapshots one by one.
 
-use super::{execute, files, flush, for_each, for_each_inode};
+use super::{execute, files, flush, for_each, for_each_inode, Repair};
 use crate::fs::extent::EXTENT_BYTES;
 use crate::fs::snapshot::{self, is_copy, Snapshot, Tree, COPY_BIT};
 use crate::fs::{file, inode, orphan, superblock, DataOp, Effects, OpError};
@@ -61,7 +61,7 @@ pub fn remove_all(meta: &Meta) -> MetaResult<Vec<InodeNo>> {
             return Ok(());
         }
         hidden.push(ino);
-        inode::delete(&mut meta.write(), ino)
+        inode::delete(&mut meta.write(), ino, Repair)
     })?;
     hidden.extend(files::rebuild_records(meta)?);
     let mut tx = meta.write();

@@ -19,11 +19,11 @@
 //! copies extents before it changes them, like the first.
 
 use super::copy::needs_copy;
-use super::{list, Overwrite, Tree};
+use super::{list, Overwrite, Tree, Versioning};
 use crate::fs::execution::Execution;
 use crate::fs::extent::EXTENT_BYTES;
 use crate::fs::file::{self, FileNo, FileRecord, State};
-use crate::fs::inode::{self, inode_key, Contents, Inode};
+use crate::fs::inode::{self, Contents, Inode};
 use crate::fs::member::cluster_version;
 use crate::fs::{Change, DataOp, OpResult, Reply};
 use crate::meta::schema::{key, EXTENT, VERSION, VERSIONS_OF};
@@ -105,7 +105,7 @@ impl Execution<'_, '_> {
         self.sup.check_records(1)?;
         self.check_files(1)?;
         let new = self.allocate_ino()?;
-        self.preserve(ino, &inode_key(ino))?;
+        self.preserve_inode(ino)?;
         // Without a record of the file, a hidden inode would replace this one.
         file::set_state(self.tx, old, State::Removed)?;
         self.disown(old, inode)?;
@@ -133,7 +133,7 @@ impl Execution<'_, '_> {
         let Intact { file, size, now } = found.ok_or(FsError::Busy)?;
         self.uncharge_hidden(file, &now)?;
         if file::record(self.tx, file)?.is_none() {
-            inode::delete(self.tx, file)?;
+            inode::delete(self.tx, file, Versioning)?;
         }
         file::set_state(self.tx, file, State::Owned(ino))?;
         self.sup.used_blocks += now.contents_blocks();

@@ -18,7 +18,7 @@
 //! a huge sparse file stays cheap.
 
 use super::version;
-use super::{referenced, Overwrite, Snapshot};
+use super::{referenced, Overwrite, Snapshot, Versioning};
 use crate::fs::execution::Execution;
 use crate::fs::extent::{self, Bitmap, EXTENT_BYTES};
 use crate::fs::file::{self, FileNo, COPY_BIT};
@@ -162,7 +162,7 @@ pub(super) fn size_until(
     let mut size = None;
     let owners = file::owners(v, file)?.into_iter();
     'owners: for ino in owners.filter(|ino| !last.unborn.contains(*ino)) {
-        for item in version::since(v, &inode_key(ino), first)? {
+        for item in version::since(v, inode_key(ino).bytes(Versioning), first)? {
             let (id, old) = item?;
             size = size.max(version::backing_size(file, ino, old)?);
             if id >= last.id {
@@ -285,7 +285,12 @@ impl Execution<'_, '_> {
             let ino = InodeNo(COPY_BIT | self.sup.snapshots.copies);
             self.sup.snapshots.copies += 1;
             self.sup.extents += 1;
-            inode::put(self.tx, ino, &Inode::hidden(old.len, old.bitmap.count(), 1))?;
+            inode::put(
+                self.tx,
+                ino,
+                &Inode::hidden(old.len, old.bitmap.count(), 1),
+                Versioning,
+            )?;
             self.tx.put(&key2(EXTENT, ino.0, 0), old.bitmap.encode());
             self.add_version(&record, copies.snapshot, Some(&ino.0.to_be_bytes()))?;
             ops.push(DataOp::Copy {
@@ -312,7 +317,7 @@ impl Execution<'_, '_> {
 
     /// Deletes a copy whose version is gone.
     pub(super) fn delete_copy(&mut self, ino: InodeNo) -> MetaResult<()> {
-        inode::delete(self.tx, ino)?;
+        inode::delete(self.tx, ino, Versioning)?;
         self.tx.delete(&key2(EXTENT, ino.0, 0))?;
         self.sup.extents = self.decrement(self.sup.extents, 1);
         self.effects.data.push(DataOp::Remove { ino });

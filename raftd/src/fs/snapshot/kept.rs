@@ -15,7 +15,7 @@
 //! The space that snapshots keep: charging it to them, and hiding deleted files.
 
 use super::version::{self, Old};
-use super::{is_copy, list, put, referenced};
+use super::{is_copy, list, put, referenced, Versioning};
 use crate::fs::execution::Execution;
 use crate::fs::file::{self, FileNo};
 use crate::fs::inode::{self, inode_key, Inode};
@@ -62,7 +62,7 @@ struct Reference {
 fn references(v: &View<'_>, file: FileNo) -> MetaResult<Vec<Reference>> {
     let mut all = Vec::new();
     for ino in file::owners(v, file)? {
-        for item in version::since(v, &inode_key(ino), 0)? {
+        for item in version::since(v, inode_key(ino).bytes(Versioning), 0)? {
             let (id, old) = item?;
             let size = version::backing_size(file, ino, old)?;
             all.extend(size.map(|size| Reference { ino, id, size }));
@@ -99,7 +99,10 @@ impl Execution<'_, '_> {
     /// Whether a snapshot may have the inode, which has just been deleted.
     pub(in crate::fs) fn has_versions(&self, ino: InodeNo) -> MetaResult<bool> {
         let has_snapshots = self.sup.snapshots.newest.is_some();
-        Ok(has_snapshots && version::first(self.tx, &inode_key(ino), 0)?.is_some())
+        Ok(
+            has_snapshots
+                && version::first(self.tx, inode_key(ino).bytes(Versioning), 0)?.is_some(),
+        )
     }
 
     /// Takes its backing file from `inode`, and keeps what snapshots need of it.
@@ -133,7 +136,7 @@ impl Execution<'_, '_> {
         self.sup.extents = self.decrement(self.sup.extents, freed.extents);
         if size == 0 {
             self.remove_file(ino, inode.size());
-            return file::put_hidden(self.tx, ino, None);
+            return file::put_hidden(self.tx, ino, None, Versioning);
         }
         let is_cut = size < inode.size();
         // Truncating to the same size frees the blocks that were preallocated beyond it.
@@ -142,7 +145,7 @@ impl Execution<'_, '_> {
         }
         let blocks = self.blocks_left(ino, inode.contents_blocks(), &freed)?;
         let hidden = Inode::hidden(size, blocks, inode.data_version + u64::from(is_cut));
-        file::put_hidden(self.tx, ino, Some(&hidden))?;
+        file::put_hidden(self.tx, ino, Some(&hidden), Versioning)?;
         self.charge_kept(keeper(self.tx, ino)?, hidden_cost(&hidden))
     }
 

@@ -74,6 +74,7 @@ pub use tree::{Location, Tree};
 
 use super::inode_set::InodeSet;
 use super::superblock::{Kept, Superblock};
+use super::versioned::RawAccess;
 use super::{quota, session, superblock};
 use crate::meta::schema::{key, SCHEDULES, SNAPSHOT, SNAPSHOT_QUOTAS, VERSIONS_OF};
 use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
@@ -112,6 +113,12 @@ pub struct Snapshot {
     /// The inode numbers that were not assigned yet.
     pub unborn: InodeSet,
 }
+
+/// The raw access of the modules here, which save the versions.
+#[derive(Clone, Copy)]
+struct Versioning;
+
+impl RawAccess for Versioning {}
 
 /// A change to a byte range of a file.
 #[derive(Clone)]

@@ -14,16 +14,18 @@
 
 //! Changing inodes, directory entries and attributes without changing what snapshots see.
 
-use super::{referenced, version, Snapshot, Tree};
+use super::{referenced, version, Snapshot, Tree, Versioning};
 use crate::fs::dirent::{self, name_key, NameRecord};
 use crate::fs::execution::Execution;
-use crate::fs::inode::{self, inode_key, Inode};
+use crate::fs::inode::{self, inode_key, Contents, Inode};
 use crate::fs::op::Op;
+use crate::fs::versioned::VersionedKey;
+use crate::fs::xattr::xattr_key;
 use crate::fs::OpResult;
 use crate::meta::schema::{key2, BY_COOKIE};
 use crate::meta::MetaResult;
 use common::edit::Edit;
-use common::fs::InodeNo;
+use common::fs::{InodeNo, Time, TreeNo};
 
 impl Execution<'_, '_> {
     /// Fails with `NoSpace` if the metadata is full and `op` would add versions.  Removals may use
@@ -35,7 +37,7 @@ impl Execution<'_, '_> {
         let needs_version = match op.edit() {
             Edit::Inode(ino, _) => {
                 !referenced(self.tx, id)?.unborn.contains(ino)
-                    && version::first(self.tx, &inode_key(ino), id)?.is_none()
+                    && version::first(self.tx, inode_key(ino).bytes(Versioning), id)?.is_none()
             }
             edit => matches!(edit, Edit::Rename(..)),
         };
@@ -47,8 +49,35 @@ impl Execution<'_, '_> {
     }
 
     pub(in crate::fs) fn put_inode(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
-        self.preserve(ino, &inode_key(ino))?;
-        inode::put(self.tx, ino, inode)
+        self.preserve_inode(ino)?;
+        inode::put(self.tx, ino, inode, Versioning)
+    }
+
+    /// Saves a version of the inode, if one is needed.
+    pub(in crate::fs) fn preserve_inode(&mut self, ino: InodeNo) -> MetaResult<()> {
+        self.preserve(ino, &inode_key(ino))
+    }
+
+    /// Stores a record that belongs to the inode `ino`, such as an extended attribute.
+    pub(in crate::fs) fn put_versioned(
+        &mut self,
+        ino: InodeNo,
+        key: &VersionedKey<impl AsRef<[u8]>>,
+        value: Vec<u8>,
+    ) -> MetaResult<()> {
+        self.preserve(ino, key)?;
+        self.tx.put(key.bytes(Versioning), value);
+        Ok(())
+    }
+
+    /// Deletes a record that belongs to the inode `ino`.
+    pub(in crate::fs) fn delete_versioned(
+        &mut self,
+        ino: InodeNo,
+        key: &VersionedKey<impl AsRef<[u8]>>,
+    ) -> MetaResult<()> {
+        self.preserve(ino, key)?;
+        self.tx.delete(key.bytes(Versioning))
     }
 
     /// Makes the existing `entry` refer to another inode.  It keeps its cookie.
@@ -61,7 +90,7 @@ impl Execution<'_, '_> {
         mode: u32,
     ) -> MetaResult<()> {
         self.preserve_entry(parent, name, entry)?;
-        dirent::set(self.tx, parent, name, entry.cookie, ino, mode)
+        dirent::set(self.tx, parent, name, entry.cookie, ino, mode, Versioning)
     }
 
     /// Deletes a directory entry.  The caller saves `dir`.
@@ -73,13 +102,17 @@ impl Execution<'_, '_> {
         entry: &NameRecord,
     ) -> MetaResult<()> {
         self.preserve_entry(parent, name, entry)?;
-        dirent::remove(self.tx, parent, dir, name, entry)
+        dirent::remove(self.tx, parent, dir, name, entry, Versioning)
     }
 
     /// Saves a version of `record`, the inode `ino` or one of its attributes, if one is needed.
-    pub(in crate::fs) fn preserve(&mut self, ino: InodeNo, record: &[u8]) -> MetaResult<()> {
+    fn preserve(
+        &mut self,
+        ino: InodeNo,
+        record: &VersionedKey<impl AsRef<[u8]>>,
+    ) -> MetaResult<()> {
         match self.protector(ino)? {
-            Some(newest) => self.save_once(record, newest.id),
+            Some(newest) => self.save_once(record.bytes(Versioning), newest.id),
             None => Ok(()),
         }
     }
@@ -90,7 +123,7 @@ impl Execution<'_, '_> {
         };
         let id = newest.id;
         if entry.cookie < Tree::of(self.tx, newest).next_cookie(dir)? {
-            self.save_once(&name_key(dir, name), id)?;
+            self.save_once(name_key(dir, name).bytes(Versioning), id)?;
             self.save_once(&key2(BY_COOKIE, dir.0, entry.cookie.0), id)?;
         }
         Ok(())
@@ -113,5 +146,58 @@ impl Execution<'_, '_> {
         }
         let old = self.tx.get(record)?.map(<[u8]>::to_vec);
         self.add_version(record, id, old.as_deref())
+    }
+}
+
+/// The writes that save no version.  Each is limited to the case that its comment justifies.
+impl Execution<'_, '_> {
+    /// Adds a new name to a directory.  Its cookie shows snapshots that it is newer than they are.
+    /// The caller saves `dir`.
+    pub(in crate::fs) fn insert_entry(
+        &mut self,
+        parent: InodeNo,
+        dir: &mut Inode,
+        name: &[u8],
+        ino: InodeNo,
+        mode: u32,
+    ) -> MetaResult<()> {
+        dirent::insert(self.tx, parent, dir, name, ino, mode, Versioning)
+    }
+
+    /// Stores an ACL of an inode that this operation has created, and that no snapshot has.
+    pub(in crate::fs) fn put_inherited_acl(&mut self, ino: InodeNo, name: &[u8], acl: Vec<u8>) {
+        self.tx.put(xattr_key(ino, name).bytes(Versioning), acl);
+    }
+
+    /// Deletes an inode that has no name.  It got a version when it lost its last name, and a later
+    /// snapshot cannot reach it.
+    pub(in crate::fs) fn delete_orphan(&mut self, ino: InodeNo) -> MetaResult<()> {
+        inode::delete(self.tx, ino, Versioning)
+    }
+
+    /// Records a read.  Snapshots show no access times, or reading the tree would copy its inodes.
+    pub(in crate::fs) fn put_atime(&mut self, ino: InodeNo, atime: Time) -> MetaResult<()> {
+        self.update_in_place(ino, |inode| inode.atime = atime)
+    }
+
+    /// Records the quota that an inode is charged to, which snapshots do not show.
+    pub(in crate::fs) fn put_quota_tree(&mut self, ino: InodeNo, tree: TreeNo) -> MetaResult<()> {
+        self.update_in_place(ino, |inode| inode.tree = tree)
+    }
+
+    /// Records how many blocks a file has left after `Op::Trim`.  The freed blocks lay beyond its
+    /// end, so a snapshot shows the same data, and only a lower count of blocks.
+    pub(in crate::fs) fn put_block_count(&mut self, ino: InodeNo, count: u64) -> MetaResult<()> {
+        self.update_in_place(ino, |inode| {
+            if let Contents::Backing { blocks, .. } = &mut inode.contents {
+                *blocks = count;
+            }
+        })
+    }
+
+    fn update_in_place(&mut self, ino: InodeNo, change: impl FnOnce(&mut Inode)) -> MetaResult<()> {
+        let mut inode = inode::linked(self.tx, ino)?;
+        change(&mut inode);
+        inode::put(self.tx, ino, &inode, Versioning)
     }
 }

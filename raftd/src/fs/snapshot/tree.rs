@@ -15,7 +15,7 @@
 //! Reading the files of one snapshot.  Inode numbers have no slot here.
 
 use super::version::{self, Found};
-use super::{get, quotas, Snapshot};
+use super::{get, quotas, Snapshot, Versioning};
 use crate::fs::dirent::{decode_listed, entry_cost, name_key, NameRecord, DOT, DOTDOT};
 use crate::fs::extent::{self, SearchResult, EXTENT_BLOCKS, EXTENT_BYTES};
 use crate::fs::file;
@@ -116,7 +116,8 @@ impl<'v, 'm> Tree<'v, 'm> {
             _ if name.len() > NAME_MAX => return Err(FsError::NameTooLong.into()),
             _ if name.contains(&0) => return Err(FsError::NotFound.into()),
             _ => {
-                let found = version::find(self.v, &name_key(dir, name), self.id())?;
+                let found =
+                    version::find(self.v, name_key(dir, name).bytes(Versioning), self.id())?;
                 entry_before(found, end)?.ok_or(FsError::NotFound)?
             }
         };
@@ -135,7 +136,7 @@ impl<'v, 'm> Tree<'v, 'm> {
             return Err(FsError::NameTooLong.into());
         }
         // The byte 1 sorts after the versions of `after`, and not after any longer name.
-        let from = [&name_key(dir, after)[..], &[1]].concat();
+        let from = [name_key(dir, after).bytes(Versioning), &[1]].concat();
         let prefix = key(BY_NAME, dir.0);
         Ok(
             version::range(self.v, &from, &prefix, self.id())?.map(move |item| {
@@ -201,7 +202,7 @@ impl<'v, 'm> Tree<'v, 'm> {
     pub fn xattr(&self, ino: InodeNo, name: &[u8]) -> OpResult<&'v [u8]> {
         self.inode(ino)?;
         namespace(name)?;
-        let found = version::find(self.v, &xattr_key(ino, name), self.id())?;
+        let found = version::find(self.v, xattr_key(ino, name).bytes(Versioning), self.id())?;
         Ok(found.value().ok_or(FsError::NoAttr)?)
     }
 

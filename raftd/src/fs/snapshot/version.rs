@@ -23,6 +23,7 @@
 //!
 //! Names contain no NUL, so the versions of one record are adjacent, and sort as their records do.
 
+use super::Versioning;
 use crate::fs::file::FileNo;
 use crate::fs::inode::{inode_key, Inode};
 use crate::meta::schema::{key, VERSION, VERSIONS_OF};
@@ -153,7 +154,7 @@ pub(super) fn range<'v>(
 
 /// The inode as of snapshot `id`.
 pub(super) fn inode(v: &View<'_>, ino: InodeNo, id: u64) -> MetaResult<Option<Inode>> {
-    let value = find(v, &inode_key(ino), id)?.value();
+    let value = find(v, inode_key(ino).bytes(Versioning), id)?.value();
     value.map(Inode::decode).transpose()
 }
 

@@ -31,7 +31,8 @@ use common::fs::{Fallocate, FallocateMode, InodeNo, KillPriv, BLOCK};
 use common::msg::FsOp;
 use common::xattr::XattrMode;
 use raftd::env::tuning::orders_allocation;
-use raftd::fs::inode::{getattr, inode_key};
+use raftd::fs::inode::getattr;
+use raftd::meta::schema::{key, INODE};
 use raftd::store::reserves::Use;
 use raftd::store::salvage::offline::OfflineStore;
 use std::fs;
@@ -89,7 +90,7 @@ fn damaged_records_of_founder() {
     let kill = cluster.inject(Down(1, Kill));
     let path = data_directory(1).join("meta/data.mdb");
     let mut bytes = fs::read(&path).expect("database");
-    let key = inode_key(InodeNo::ROOT);
+    let key = key(INODE, InodeNo::ROOT.0);
     for at in 0..bytes.len() - key.len() - 1 {
         bytes[at + key.len() + 1] ^= u8::from(bytes[at..].starts_with(&key));
     }
