@@ -17,6 +17,7 @@
 
 use crate::fs::{id, NodeId};
 use crate::hook::Hook;
+use crate::timing::LOCK_LEASE_MIN;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -63,8 +64,7 @@ pub const TIMEOUT_RANGE: RangeInclusive<u64> = 1..=3600;
 /// Seconds.
 pub const MAXAGE_RANGE: RangeInclusive<u64> = 1..=31536000;
 /// Seconds.  The minimum outlasts a leader election.
-pub const LOCK_LEASE_RANGE: RangeInclusive<u64> = 5..=3600;
-pub const LOCK_LEASE_MIN: Duration = Duration::from_secs(*LOCK_LEASE_RANGE.start());
+pub const LOCK_LEASE_RANGE: RangeInclusive<u64> = LOCK_LEASE_MIN.as_secs()..=3600;
 /// Bytes.  The minimum leaves room for a few log segments.
 pub const LOG_LIMIT_RANGE: RangeInclusive<u64> = 256 << 20..=16 << 40;
 /// Milliseconds.

@@ -22,6 +22,7 @@
 //! | `ctl`                 | messages on the control socket                              |
 //! | `imsg`                | framing and descriptor passing for both, as in imsg_init(3) |
 //! | `conf`                | the parsed configuration, its defaults and limits           |
+//! | `timing`              | the times on which all nodes must agree                     |
 //! | `hook`                | the configuration of hooks; messages of the hook processes  |
 //! | `lookup`              | messages between fused and the lookup process               |
 //! | `fs`, `lock`, `xattr` | IDs, attributes, errors and limits of the file system       |
@@ -82,5 +83,6 @@ pub mod snapshot;
 #[allow(unsafe_code)]
 pub mod sys;
 pub mod text;
+pub mod timing;
 pub mod transaction;
 pub mod xattr;

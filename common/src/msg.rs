@@ -74,15 +74,8 @@ pub const FENCED_MAX: usize = 8;
 /// fused reports up to this many reads of backing files, once they have taken this long.
 pub const DISK_READS_MAX: usize = 64;
 pub const DISK_READ_INTERVAL: Duration = Duration::from_millis(100);
-/// A kernel may use a TTL this much longer: Linux counts it in clock ticks, from the time at which
-/// the calling thread runs again.
-pub const KERNEL_SLACK: Duration = Duration::from_millis(50);
-/// Gates are closed this long before their lease ends, which is enough for the most that are open.
-pub const GATE_MARGIN: Duration = Duration::from_millis(150);
 /// How long a request may take although its thread is killed.  fused then lets that thread go.
 pub const ABANDON_AFTER: Duration = Duration::from_millis(500);
-/// The length of a read lease near the leader.  A distant node's is longer.
-pub const READ_LEASE: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum FusedToRaftd {

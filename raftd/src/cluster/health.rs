@@ -28,11 +28,12 @@ use crate::env::clock::{sleep, tick, Instant};
 use crate::env::task::block_in_place;
 use crate::fs::capacity;
 use crate::peer::frame;
-use crate::raft::config::{Raft, HEARTBEAT, LEADER_HEARD, LEASE};
+use crate::raft::config::Raft;
 use crate::raft::transfer::{transfer_leadership, Target};
 use crate::raft::{vote_guard, Consensus};
 use crate::util::Mutex;
 use common::fs::NodeId;
+use common::timing::{HEARTBEAT, LEADER_HEARD, LEADER_LEASE};
 use common::{log_info, log_warn, log_warnx};
 use openraft::async_runtime::watch::WatchReceiver;
 use std::sync::Arc;
@@ -63,7 +64,7 @@ const CONTACT_POLL: Duration = Duration::from_millis(50);
 const CONTACT_WARNING: Duration = Duration::from_secs(3);
 
 // Healthy nodes stand for election first: after the lease and a timeout that is at most as long.
-const _: () = assert!(2 * LEASE.as_millis() < LEADERLESS_AFTER.as_millis());
+const _: () = assert!(2 * LEADER_LEASE.as_millis() < LEADERLESS_AFTER.as_millis());
 
 pub const NO_SPACE: &str = common::ctl::member::LOG_DISK_FULL;
 pub const DISK_PRESSURE: &str =

@@ -51,6 +51,7 @@ use crate::store::{types, Store};
 use common::conf::Conf;
 use common::fs::NodeId;
 use common::msg::{MountKey, RaftdToParent};
+use common::timing::LEADER_LEASE;
 use common::{fatal, log_info, log_warn};
 use openraft::async_runtime::watch::WatchReceiver;
 use std::collections::BTreeSet;
@@ -254,7 +255,7 @@ impl Node {
             common::sys::socket::listen(&listener).and_then(|()| TcpListener::from_std(listener));
         let listener = listening.unwrap_or_else(|e| fatal!(e, "listen"));
         spawn(async move {
-            sleep(config::LEASE.saturating_sub(self.started.elapsed())).await;
+            sleep(LEADER_LEASE.saturating_sub(self.started.elapsed())).await;
             let health = self.health.clone();
             spawn(health::run(self.consensus.clone(), health, self.started));
             server::serve(listener, self.consensus.peers.clone(), connections, self).await;

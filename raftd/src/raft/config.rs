@@ -12,49 +12,17 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! openraft's settings and timeouts, and the `Raft` alias.
+//! openraft's settings, and the `Raft` alias.  The timeouts are in `common::timing`.
 
 use crate::store::state_machine::StateMachine;
 use crate::store::types::TypeConfig;
+use common::timing::{ELECTION_MAX, ELECTION_MIN, HEARTBEAT};
 use openraft::{Config, SnapshotPolicy};
 use std::sync::Arc;
-use std::time::Duration;
 
 pub type Raft = openraft::Raft<TypeConfig, StateMachine>;
 pub type SnapshotData =
     <StateMachine as openraft::storage::RaftStateMachine<TypeConfig>>::SnapshotData;
-
-pub const HEARTBEAT: Duration = Duration::from_millis(100);
-const ELECTION_MIN: Duration = Duration::from_millis(300);
-const ELECTION_MAX: Duration = Duration::from_millis(500);
-/// A voter that has acknowledged a leader votes for no other candidate for this long.  The leader
-/// itself is exempt from that, but not in the pre-vote that precedes each of its elections.
-pub const LEASE: Duration = ELECTION_MAX;
-/// A read lease may outlast the leader lease by this much, or little of it would reach a distant
-/// node.  A new leader assumes for as long that every node has one.
-pub const OVERHANG: Duration = Duration::from_millis(200);
-/// A follower does not stand for election for this long after any sign of the leader.
-pub const LEADER_HEARD: Duration = Duration::from_millis(200);
-
-const _: () = {
-    let heartbeat = HEARTBEAT.as_millis();
-    let heard = LEADER_HEARD.as_millis();
-    // openraft's voters keep their promise for the longest election timeout.  With a longer lease,
-    // a deposed leader would serve stale reads.
-    assert!(LEASE.as_millis() == ELECTION_MAX.as_millis());
-    // Two lost heartbeats must not end the lease.
-    assert!(3 * heartbeat < LEASE.as_millis());
-    // The random part of the timeout must separate two candidates.
-    assert!(ELECTION_MIN.as_millis() + heartbeat < ELECTION_MAX.as_millis());
-    // Elections stay off between two heartbeats.  They are checked once in each interval, and must
-    // be on again before the shortest timeout has passed.
-    assert!(heartbeat < heard && heard + heartbeat <= ELECTION_MIN.as_millis());
-};
-
-/// How long a lease of `length` can last on a clock that is a tenth slower.
-pub fn with_drift(length: Duration) -> Duration {
-    length + length / 9
-}
 
 /// openraft's configuration; only settings that differ from its defaults are listed.
 pub fn config(cluster: &str) -> Config {

@@ -14,11 +14,11 @@
 
 //! The leader lease, which lets the leader answer reads without a round of heartbeats.
 //!
-//! A follower that acknowledges a request votes for no other candidate during the next LEASE.  So
-//! no other leader can be elected until LEASE after the send time of the latest request that a
+//! A follower that acknowledges a request votes for no other candidate for `LEADER_LEASE`.  So no
+//! other leader can be elected for that long after the send time of the latest request that a
 //! majority has acknowledged.  A leadership transfer or a system suspend voids the lease.
 
-use super::config::{Raft, LEASE};
+use super::config::Raft;
 use super::read_lease::{delegated_to_others, GrantedLeases, HeldLease};
 use super::round::Rounds;
 use crate::env::clock::{boottime, Instant};
@@ -29,6 +29,7 @@ use crate::peer::Peers;
 use crate::store::types::LogId;
 use crate::util::Mutex;
 use common::fs::NodeId;
+use common::timing::LEADER_LEASE;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
@@ -40,9 +41,9 @@ const SUSPEND_MIN: Duration = Duration::from_millis(50);
 /// A leader stops its heartbeats when their answers have been too late for a lease for this long.
 const LATE_MAX: Duration = Duration::from_secs(5);
 
-// `check_quorum` counts a quorum as late if its last acknowledgement is older than LEASE but newer
-// than LATE_MAX, so that range must not be empty.
-const _: () = assert!(LEASE.as_millis() < LATE_MAX.as_millis());
+// `check_quorum` counts a quorum as late if its last acknowledgement is older than LEADER_LEASE but
+// newer than LATE_MAX, so that range must not be empty.
+const _: () = assert!(LEADER_LEASE.as_millis() < LATE_MAX.as_millis());
 
 /// The state of the leader lease and the read leases, in both roles.  It is created before
 /// openraft starts, because the network and the apply callback write to it.
@@ -201,7 +202,7 @@ impl Leases {
         let is_unanswered = term.is_some() && in_minority;
         let mut late_since = self.late_since.lock();
         // If no other leader is elected, heartbeats resume once `age` has grown and pings succeed.
-        if !(LEASE..LATE_MAX).contains(&age) && !is_unanswered {
+        if !(LEADER_LEASE..LATE_MAX).contains(&age) && !is_unanswered {
             *late_since = Instant::now();
         }
         let is_late = late_since.elapsed() > LATE_MAX;
@@ -224,7 +225,7 @@ impl Leases {
             *clock = ClockSample {
                 monotonic: now,
                 boottime,
-                trusted_from: now + LEASE,
+                trusted_from: now + LEADER_LEASE,
             };
         }
         now < clock.trusted_from

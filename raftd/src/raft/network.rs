@@ -15,7 +15,7 @@
 //! Outgoing Raft RPCs: openraft's network traits, implemented over the links of peer/link.rs.
 
 use super::batching::Batching;
-use super::config::{SnapshotData, HEARTBEAT, LEASE};
+use super::config::SnapshotData;
 use super::leader_lease::Leases;
 use crate::env::clock::{sleep, sleep_until, timeout, Instant};
 use crate::peer::link::Link;
@@ -24,6 +24,7 @@ use crate::peer::Activity;
 use crate::store::types::{Entry, EntryPayload, LogId, PeerNode, TypeConfig, Vote};
 use crate::util::invalid;
 use common::fs::NodeId;
+use common::timing::{HEARTBEAT, LEADER_LEASE};
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -61,7 +62,7 @@ const OWN_MIN: u32 = 4096;
 const APPEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 // A reply that could still renew the leader lease must not be discarded.
-const _: () = assert!(HEARTBEATS_MAX as u128 * HEARTBEAT.as_millis() > LEASE.as_millis());
+const _: () = assert!(HEARTBEATS_MAX as u128 * HEARTBEAT.as_millis() > LEADER_LEASE.as_millis());
 
 pub struct NetworkFactory {
     pub leases: Arc<Leases>,

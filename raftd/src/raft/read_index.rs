@@ -30,11 +30,11 @@
 mod announce;
 mod renewal;
 
-use super::config::{Raft, HEARTBEAT, LEASE, OVERHANG};
+use super::config::Raft;
 use super::early_commit;
 use super::leader_lease::Leases;
 use super::proposer::{ClientId, Proposer};
-use super::read_lease::{self, HeldLease, SharedLease};
+use super::read_lease::{HeldLease, SharedLease};
 use crate::env::clock::{sleep, timeout, timeout_at, Instant};
 use crate::env::task::spawn;
 use crate::fs::inode_set::InodeSet;
@@ -43,6 +43,7 @@ use crate::peer::wire::{Lease, LeaseLengths, PeerMsg};
 use crate::peer::Peers;
 use common::fs::{FsError, NodeId};
 use common::log_debug;
+use common::timing::{HEARTBEAT, LEADER_LEASE, LEADER_LEASE_SLACK, OVERHANG, READ_LEASE};
 use openraft::async_runtime::watch::WatchReceiver;
 use std::io;
 use std::sync::atomic::Ordering;
@@ -56,17 +57,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 /// The pause before a failed request is repeated.
 const RETRY: Duration = Duration::from_millis(50);
-/// The leader stops trusting its lease this long before its end, to allow for clock drift.
-const LEASE_SLACK: Duration = Duration::from_millis(100);
 
-// The leader's lease ends in time even if its clock is a tenth slower than a voter's.
-const _: () = assert!(LEASE.as_millis() < 10 * LEASE_SLACK.as_millis());
-// The shortest read lease ends before the leader lease, even if it is granted just before the next
-// heartbeat is acknowledged.  Otherwise a healthy leader's own would have gaps.
-const _: () = assert!(
-    HEARTBEAT.as_millis() + read_lease::LENGTH.as_millis()
-        < LEASE.as_millis() - LEASE_SLACK.as_millis()
-);
 // A confirmation survives a lost heartbeat.
 const _: () = assert!(2 * HEARTBEAT.as_millis() < CONFIRM_TIMEOUT.as_millis());
 // A follower waits for as long as the leader may take to commit its offers and to confirm.
@@ -272,7 +263,8 @@ pub fn grant_lease(raft: &Raft, leases: &Leases, node: NodeId, contents: bool) -
         let is_member = m.membership_config.nodes().any(|(id, _)| *id == node);
         (m.current_term, is_member)
     };
-    let left = (LEASE - LEASE_SLACK).checked_sub(confirmed_at(raft, leases)?.elapsed())?;
+    let age = confirmed_at(raft, leases)?.elapsed();
+    let left = (LEADER_LEASE - LEADER_LEASE_SLACK).checked_sub(age)?;
     let store = &leases.peers.me.store;
     let is_void = leases.was_suspended();
     if is_void || leases.began_transfer(term) || !is_member || store.is_resyncing() {
@@ -298,11 +290,11 @@ pub fn grant_lease(raft: &Raft, leases: &Leases, node: NodeId, contents: bool) -
 /// it would be unsafe, or over when it arrives.
 fn contents_length(peers: &Peers, node: NodeId, left: Duration) -> Option<Duration> {
     if node == peers.me.node {
-        return Some(read_lease::LENGTH.min(left));
+        return Some(READ_LEASE.min(left));
     }
     let rtt = peers.view(node).filter(|view| view.up)?.round_trip?;
     // One round trip for this lease to arrive, and one for the next.
-    Some((read_lease::LENGTH + 2 * rtt).min(left + OVERHANG)).filter(|length| *length > rtt)
+    Some((READ_LEASE + 2 * rtt).min(left + OVERHANG)).filter(|length| *length > rtt)
 }
 
 /// On the leader, the index that a linearizable read must wait for; None if it cannot confirm that
@@ -314,7 +306,7 @@ pub async fn read_index(raft: &Raft, leases: &Leases) -> Option<u64> {
     }
     early_commit::await_offers(raft, leases).await?;
     let asked = Instant::now();
-    let is_leased = |at: Instant| at.elapsed() < LEASE - LEASE_SLACK;
+    let is_leased = |at: Instant| at.elapsed() < LEADER_LEASE - LEADER_LEASE_SLACK;
     let term = raft.metrics().borrow_watched().current_term;
     let is_leased = !leases.was_suspended() && confirmed_at(raft, leases).is_some_and(is_leased);
     if is_leased && !leases.began_transfer(term) {

@@ -18,9 +18,10 @@
 //! A held proposal could not have been committed before that round anyway, so it loses at most one.
 //! That is too much with a distant quorum, or behind a large write.
 
-use super::config::{Raft, HEARTBEAT};
+use super::config::Raft;
 use crate::env::clock::timeout;
 use crate::peer::Peers;
+use common::timing::HEARTBEAT;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 

@@ -14,7 +14,7 @@
 
 //! The leader's side of a proposal: stamps it with the leader's clock and appends it to the log.
 
-use super::config::{Raft, HEARTBEAT, LEASE};
+use super::config::Raft;
 use super::leader_lease::Leases;
 use crate::env::clock::{now, sleep, timeout};
 use crate::fs::op::{Command, Op, Origin};
@@ -22,6 +22,7 @@ use crate::fs::payload::Payload;
 use crate::peer::wire::Proposal;
 use common::fs::NodeId;
 use common::log_debug;
+use common::timing::{HEARTBEAT, LEADER_LEASE};
 use futures_util::future::join_all;
 use openraft::async_runtime::{watch::WatchReceiver, Instant as _};
 use std::time::Duration;
@@ -127,15 +128,15 @@ pub async fn submit_ops(raft: &Raft, leases: &Leases, ops: impl IntoIterator<Ite
 /// Whether openraft would accept a proposal now.  It silently drops proposals while the leader has
 /// no valid lease, as a new leader has none before its first acknowledgements.
 pub fn may_write(raft: &Raft) -> bool {
-    lease_age(raft).is_some_and(|age| age < LEASE)
+    lease_age(raft).is_some_and(|age| age < LEADER_LEASE)
 }
 
 /// Whether this node leads with a valid lease.  Waits up to LEASE_GRACE for an expired one.
 async fn await_lease(raft: &Raft) -> bool {
     loop {
         match lease_age(raft) {
-            Some(age) if age < LEASE => return true,
-            Some(age) if age < LEASE + LEASE_GRACE => sleep(RETRY).await,
+            Some(age) if age < LEADER_LEASE => return true,
+            Some(age) if age < LEADER_LEASE + LEASE_GRACE => sleep(RETRY).await,
             _ => return false,
         }
     }

@@ -17,7 +17,7 @@
 //! Such a command does not end with its connection, nor with raftd.  Each renewal promises dfsctl
 //! that the lock lasts for a certain time, at most until the end of the node's lease, and dfsctl
 //! kills the command when that has passed.  So a lock is kept until its client releases it, or
-//! until MARGIN after the last promise:
+//! until PROMISE_MARGIN after the last promise:
 //!
 //! | when                     | the lock                                                      |
 //! | ------------------------ | ------------------------------------------------------------- |
@@ -26,7 +26,7 @@
 //! | the node's lease expires | is not renewed; a reset waits for it                          |
 //! | its session must end     | is not renewed; the next session does not start before it ends |
 
-use super::lease::{self, now};
+use super::lease::now;
 use super::locks::{LockDone, Locks, TICK};
 use crate::env::clock::tick;
 use crate::fs::inode;
@@ -38,6 +38,7 @@ use common::fs::{FsError, InodeNo, SessionId};
 use common::hook::STOP_GRACE;
 use common::lock::{LockKind, LockRange};
 use common::log_info;
+use common::timing::{lock_grace, PROMISE_MARGIN, PROMISE_MAX};
 use futures_util::future::join_all;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -46,11 +47,6 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// The longest promise.  It bounds the wait for a lock that nobody claims, whatever the lease.  A
-/// raftd relies on this for the promises of its predecessor, so it must never be lowered.
-const PROMISE_MAX: Duration = Duration::from_secs(60);
-/// The time for a killed command to disappear.
-const MARGIN: Duration = Duration::from_secs(1);
 /// How long an inherited waiter keeps its place without a client.
 const CLAIM_LIMIT: Duration = Duration::from_secs(5);
 /// The owner of a hook's lock.  That of dfsctl lock is its key.
@@ -135,11 +131,12 @@ impl CommandLocks {
     }
 
     /// A command that was suspended with its machine runs on until dfsctl notices.  So one whose
-    /// client is still connected gets MARGIN from the end of the outage, and stays fenced that long.
+    /// client is still connected gets PROMISE_MARGIN from the end of the outage, and stays fenced
+    /// that long.
     fn extend_margins(&self) {
         for entry in self.table.lock().values_mut() {
             if entry.connections > 0 && !entry.ended_by.is_zero() {
-                entry.ended_by = entry.ended_by.max(now().saturating_add(MARGIN));
+                entry.ended_by = entry.ended_by.max(now().saturating_add(PROMISE_MARGIN));
             }
         }
     }
@@ -195,7 +192,7 @@ impl CommandLocks {
             HOOK_OWNER => STOP_GRACE,
             _ => lease.min(PROMISE_MAX),
         };
-        self.started.saturating_add(limit + MARGIN)
+        self.started.saturating_add(limit + PROMISE_MARGIN)
     }
 
     /// Takes over all locks that this node's `session` has from the previous raftd.
@@ -307,13 +304,14 @@ impl CommandLocks {
         if entry.is_lost() || !is_removed && (is_resetting || !is_held) {
             return None;
         }
-        entry.ended_by = entry.ended_by.max(now().saturating_add(left + MARGIN));
+        let end = now().saturating_add(left + PROMISE_MARGIN);
+        entry.ended_by = entry.ended_by.max(end);
         Some(left)
     }
 
     /// How long before the end of a promise the command gets SIGTERM.
     pub fn grace(&self) -> Duration {
-        lease::grace(self.locks.lease.length().min(PROMISE_MAX))
+        lock_grace(self.locks.lease.length().min(PROMISE_MAX))
     }
 
     /// Releases the lock `key`, whose command has ended.  Except in an outage, it returns only when

@@ -17,7 +17,7 @@
 //!
 //! ```text
 //! what        when                                          by
-//! locks       no renewal for the session's lease + SLACK    LapseLease (fs/lock/expiry.rs)
+//! locks       no renewal for lock_expiry(session's lease)   LapseLease (fs/lock/expiry.rs)
 //! delegation  no renewal for WANTED_MAX if another node     ReleaseDelegation
 //!             waits for it, or else for UNWANTED_MAX
 //! open files  the node is presumed dead                     EvictSession (fs/session.rs)
@@ -32,7 +32,7 @@
 //! no ReadIndex request of that node: the answer would renew a lease without showing the node what
 //! it has lost.
 
-use super::lease::{now, DELEGATION_LEASE, PROBE_GAP};
+use super::lease::now;
 use crate::env::clock::tick;
 use crate::fs::op::Op;
 use crate::fs::session::{self, SessionRecord};
@@ -44,54 +44,40 @@ use crate::raft::leader_lease::Leases;
 use crate::raft::submit::{lease_age, submit_ops};
 use crate::store::Store;
 use crate::util::Mutex;
-use common::conf::LOCK_LEASE_MIN;
 use common::fs::{NodeId, SessionId};
 use common::log_warnx;
+use common::timing::{
+    lock_expiry, DEAD_AFTER, EXPIRY_SLACK, LOCK_LEASE_MIN, PROBE_GAP, RECALL_GAP, UNWANTED_MAX,
+    WANTED_MAX,
+};
 use openraft::async_runtime::watch::WatchReceiver;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A delegation that another node waits for is revoked after this long without a renewal.
-const WANTED_MAX: Duration = Duration::from_secs(2);
 /// How long an awaited holder may be behind the leader without applying any entry.
 const STALLED_HOLDER_MAX: Duration = Duration::from_secs(10);
 /// What a locker may be behind beyond its lease.  The leader learns of its progress only by pings.
 const STALLED_LOCKER_SLACK: Duration = Duration::from_secs(3);
-/// A node that waits for a delegation repeats its recall within this time.
-pub(super) const RECALL_GAP: Duration = Duration::from_secs(3);
-/// A partial delegation is revoked by then even if no node waits: it has a share of every quota.
-const UNWANTED_MAX: Duration = Duration::from_secs(30);
-/// To allow for clock drift, the leader waits a tenth longer than the lease, but at least this.
-const SLACK: Duration = Duration::from_secs(1);
 /// How often the leader checks the leases.
 const TICK: Duration = Duration::from_millis(500);
 /// After a longer time without a check or without a quorum, the leader may have missed renewals.
 const STALLED: Duration = Duration::from_secs(3);
 /// A decision that is not applied after this long is proposed again.
 const EXPIRE_AGAIN: Duration = Duration::from_secs(5);
-/// A node that answers no ping for this long is presumed dead.
-const DEAD_AFTER: Duration = Duration::from_secs(9 * 60);
 /// The environment variable with which tests override DEAD_AFTER, in seconds.
 const DEAD_AFTER_ENV: &str = "DFSD_DEAD_AFTER";
 /// By this time after an election or a stall, every live node has contacted the leader.
 const CONTACT_GRACE: Duration = Duration::from_secs(10);
 
-// The holder stops acknowledging before the leader revokes, even with clock drift.
-const _: () = assert!(DELEGATION_LEASE.as_millis() + SLACK.as_millis() <= WANTED_MAX.as_millis());
-// That also holds for a delegation that no node waits for.
-const _: () = assert!(WANTED_MAX.as_millis() <= UNWANTED_MAX.as_millis());
-// It also holds for the revocation that precedes the expiry of locks.
-const _: () = assert!(DELEGATION_LEASE.as_millis() <= LOCK_LEASE_MIN.as_millis());
-// One failed probe does not cost a holder its delegation.
-const _: () = assert!(PROBE_GAP.as_millis() < WANTED_MAX.as_millis());
 // A live node probes a new leader before it can be evicted.
 const _: () = assert!(2 * PROBE_GAP.as_millis() < CONTACT_GRACE.as_millis());
 // A late check does not count as a stall, which would restart all leases.
 const _: () = assert!(2 * TICK.as_millis() < STALLED.as_millis());
 // A stall that is too short to be noticed does not expire the locks of a live node.
 const _: () = assert!(
-    STALLED.as_millis() + PROBE_GAP.as_millis() < LOCK_LEASE_MIN.as_millis() + SLACK.as_millis()
+    STALLED.as_millis() + PROBE_GAP.as_millis()
+        < LOCK_LEASE_MIN.as_millis() + EXPIRY_SLACK.as_millis()
 );
 // Pings report a holder's progress, so it gets several before it counts as stalled.
 const _: () = assert!(4 * PING_INTERVAL.as_millis() < STALLED_HOLDER_MAX.as_millis());
@@ -192,7 +178,7 @@ impl Renewals {
     ) -> bool {
         let node = session.node;
         let contact = self.last_contact.get(&node).copied().unwrap_or_default();
-        let limit = session.lease.saturating_add(SLACK.max(session.lease / 10));
+        let limit = lock_expiry(session.lease);
         let expires = match self.expiring.get(&id) {
             Some((_, at)) => now.saturating_sub(*at) > EXPIRE_AGAIN,
             None => now.saturating_sub(contact.max(since)) > limit,

@@ -15,9 +15,7 @@
 //! Renews this node's leases, and tracks quorum and recovery.
 
 use super::delegation::Delegations;
-use super::lease::{
-    grace, Lease, SentAt, DELEGATION_LEASE, PROBE_GAP, PROBE_INTERVAL, PROBE_TIMEOUT,
-};
+use super::lease::{Lease, SentAt};
 use super::staleness::Staleness;
 use crate::env::clock::{boottime, tick, Instant};
 use crate::env::task::spawn;
@@ -25,12 +23,11 @@ use crate::fs::op::Op;
 use crate::fs::{capacity, lock};
 use crate::peer::handshake::LocalNode;
 use crate::peer::Peers;
-use crate::raft::config::LEASE;
 use crate::raft::proposer::{Proposer, NO_DEADLINE};
 use crate::raft::read_index::ReadIndex;
-use common::conf::LOCK_LEASE_MIN;
 use common::fs::SessionId;
 use common::log_info;
+use common::timing::{PROBE_INTERVAL, PROBE_TIMEOUT};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -41,15 +38,6 @@ const RECOVERY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The quorum counts as lost after this long: an election is much shorter, and must cause no error.
 const LOST_AFTER: Duration = Duration::from_secs(10);
-
-// A delegation is renewed before half of its lease has passed.
-const _: () = assert!(2 * PROBE_INTERVAL.as_millis() < DELEGATION_LEASE.as_millis());
-// Locks and their commands survive a change of leader: the old leader's lease, an election timeout
-// of at most the same length, a failed probe and a successful one.
-const _: () = assert!(
-    2 * (LEASE.as_millis() + PROBE_GAP.as_millis()) + grace(LOCK_LEASE_MIN).as_millis()
-        < LOCK_LEASE_MIN.as_millis()
-);
 
 /// Whether this node's disk capacity is in the replicated state.  A witness needs none.
 fn has_reported_capacity(me: &LocalNode) -> bool {

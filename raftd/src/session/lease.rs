@@ -24,24 +24,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The length of the lease on a delegation.  That of the lease on locks is set in dfsd.conf.
-pub const DELEGATION_LEASE: Duration = Duration::from_secs(1);
-
-/// Time limit for one probe, the request that renews the leases.
-pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause between two probes.
-pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(250);
-/// The longest time from the start of one probe to the start of the next.
-pub(super) const PROBE_GAP: Duration = PROBE_TIMEOUT.saturating_add(PROBE_INTERVAL);
-
 /// The boot clock, which keeps running during a suspend.  If it fails, all leases count as expired.
 pub(super) fn now() -> Duration {
     boottime().unwrap_or(Duration::MAX)
-}
-
-/// How long before the end of a lease of this `length` a command under a lock gets SIGTERM.
-pub const fn grace(length: Duration) -> Duration {
-    Duration::from_millis(length.as_millis() as u64 / 4)
 }
 
 pub struct Lease {

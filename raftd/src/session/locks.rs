@@ -43,9 +43,9 @@ use crate::raft::proposer::{ClientId, Done, Permit, ProposeOptions, Proposer, NO
 use crate::store::{fs_error, Store};
 use crate::util::Mutex;
 use bytes::Bytes;
-use common::conf::LOCK_LEASE_MIN;
 use common::fs::{FsError, InodeNo, NodeId, ReqId, SessionId};
 use common::lock::{LockInfo, LockRange};
+use common::timing::LOCK_LEASE_MIN;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;

@@ -18,12 +18,13 @@ use super::Hook;
 use crate::env::clock::tick;
 use crate::env::task::spawn_blocking;
 use crate::node::Node;
+use crate::session::commands;
 use crate::session::locks::Requester;
-use crate::session::{commands, lease};
 use common::ctl::hook::HookState;
 use common::fs::InodeNo;
 use common::hook::RaftdToHook;
 use common::log_warnx;
+use common::timing::lock_grace;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -116,7 +117,7 @@ impl<'a> HookLock<'a> {
         let lease = &self.node.mounts.locks.lease;
         let until = Duration::from_millis(lease.until());
         RaftdToHook::Deadline {
-            terminate_at: until.saturating_sub(lease::grace(lease.length())),
+            terminate_at: until.saturating_sub(lock_grace(lease.length())),
             kill_at: until.saturating_sub(KILL_MARGIN),
         }
     }

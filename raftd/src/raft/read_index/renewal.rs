@@ -17,14 +17,11 @@
 use super::{grant_lease, ReadIndex, REQUEST_TIMEOUT, RETRY};
 use crate::env::clock::{sleep, tick, Instant};
 use crate::peer::wire::{Lease, PeerMsg};
-use crate::raft::config::HEARTBEAT;
-use crate::raft::read_lease::{self, now, LENGTH_MAX};
+use crate::raft::read_lease::now;
+use common::timing::{HEARTBEAT, READ_LEASE_MAX};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use futures_util::FutureExt;
 use std::pin::pin;
-
-// The contents part is renewed when half of it is left.
-const _: () = assert!(2 * HEARTBEAT.as_millis() <= read_lease::LENGTH.as_millis());
 
 impl ReadIndex {
     /// Task: asks for a lease whenever one is due.  At a distance several requests are in flight.
@@ -77,7 +74,7 @@ impl ReadIndex {
             }
         };
         // The old lease serves until the new one can.
-        let applied = self.wait_applied(lease.index, Instant::now() + LENGTH_MAX);
+        let applied = self.wait_applied(lease.index, Instant::now() + READ_LEASE_MAX);
         applied.await.ok().map(|()| lease)
     }
 }

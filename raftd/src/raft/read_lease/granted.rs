@@ -15,7 +15,7 @@
 //! The leader's side: grants leases, and narrows them before a change.
 
 use super::periods::{Excluded, Periods};
-use super::{HeldLease, LogProgress, WriteSet, LENGTH_MAX};
+use super::{HeldLease, LogProgress, WriteSet};
 use crate::env::clock::{sleep_until, timeout_at, Instant};
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
@@ -25,10 +25,11 @@ use crate::meta::Meta;
 use crate::metrics::LEASE_WAITS;
 use crate::peer::wire::{LeaseLengths, LeaseScope, PeerMsg};
 use crate::peer::Peers;
-use crate::raft::config::{with_drift, Raft, LEASE, OVERHANG};
+use crate::raft::config::Raft;
 use crate::store::types::LeaderId;
 use crate::util::{Mutex, MutexGuard};
 use common::fs::NodeId;
+use common::timing::{with_drift, LEADER_LEASE, OVERHANG, READ_LEASE_MAX};
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::collections::BTreeMap;
@@ -38,7 +39,7 @@ use std::time::Duration;
 const READER_KEPT: Duration = Duration::from_secs(60);
 
 // Conflicts are found through a reader's write set, which must outlast its leases.
-const _: () = assert!(2 * LENGTH_MAX.as_millis() < READER_KEPT.as_millis());
+const _: () = assert!(2 * READ_LEASE_MAX.as_millis() < READER_KEPT.as_millis());
 
 /// The leases that this node has granted as the leader.
 pub struct GrantedLeases {
@@ -100,14 +101,14 @@ impl GrantedLeases {
         let m = m.borrow_watched();
         let term = m.current_term;
         if m.state.is_leader() && table.term.replace(term) != Some(term) {
-            let elected = now.max(self.started + LEASE);
+            let elected = now.max(self.started + LEADER_LEASE);
             table.readers.clear();
             for (&node, _) in m.membership_config.nodes() {
                 // The previous leader has probably failed.  Its own contents part has ended with its
                 // leader lease, and no other leader of its term can have granted one.
                 let followed_until = match table.known_leader {
                     Some((last, at)) if (last.node_id, last.term + 1) == (node, term) => {
-                        elected.min(at + LEASE)
+                        elected.min(at + LEADER_LEASE)
                     }
                     _ => elected,
                 };
@@ -280,7 +281,7 @@ async fn ask_holder(
     }
     let link = peers.control(node).ok()?;
     let reply = link
-        .call(PeerMsg::NarrowLease(scope.clone()), LENGTH_MAX)
+        .call(PeerMsg::NarrowLease(scope.clone()), READ_LEASE_MAX)
         .await;
     matches!(reply, Ok(PeerMsg::LeaseNarrowed)).then_some(())
 }

@@ -21,13 +21,13 @@ mod shares;
 pub use caches::{Holder, LocalChange, Release};
 pub use shares::SharedLease;
 
-use super::LENGTH_MAX;
 use crate::env::clock::boottime;
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
 use crate::peer::wire::{LeaseLengths, LeaseScope};
 use crate::util::Mutex;
 use caches::{Caches, Holders};
+use common::timing::READ_LEASE_MAX;
 use shares::Shares;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -76,7 +76,7 @@ pub fn now() -> Duration {
 impl Default for HeldLease {
     fn default() -> Self {
         let mut state = State::default();
-        state.caches.inherited = now() + LENGTH_MAX;
+        state.caches.inherited = now() + READ_LEASE_MAX;
         HeldLease {
             state: Mutex::new(state),
             holders: Holders::default(),
@@ -174,8 +174,8 @@ impl HeldLease {
             state.number = number;
             state.index = index;
             state.except = except;
-            state.contents_until = asked + lengths.contents.min(LENGTH_MAX);
-            state.cache_until = asked + lengths.cache.min(LENGTH_MAX);
+            state.contents_until = asked + lengths.contents.min(READ_LEASE_MAX);
+            state.cache_until = asked + lengths.cache.min(READ_LEASE_MAX);
         }
         drop(state);
         self.holders.note_renewal();
@@ -205,8 +205,8 @@ mod tests {
     async fn what_was_given_up_stays_excluded_from_an_earlier_request() {
         let held = HeldLease::default();
         let [read, busy, given] = [2, 3, 4].map(|ino| InodeSet::of([InodeNo(ino)]));
-        let contents = LENGTH_MAX;
-        let cache = LENGTH_MAX;
+        let contents = READ_LEASE_MAX;
+        let cache = READ_LEASE_MAX;
         let accept = |number, index, asked| {
             let lengths = LeaseLengths { contents, cache };
             held.accept((number, asked), index, lengths, busy.clone().into())

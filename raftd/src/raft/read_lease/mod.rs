@@ -52,10 +52,3 @@ pub use held::{now, HeldLease, Holder, LocalChange, Release, SharedLease, RENEW_
 pub use periods::delegated_to_others;
 pub use proposed::Proposed;
 pub use write_set::{LogProgress, WriteSet};
-
-use super::config::{LEASE, OVERHANG};
-use std::time::Duration;
-
-/// The length of the contents part without distance.
-pub const LENGTH: Duration = common::msg::READ_LEASE;
-pub const LENGTH_MAX: Duration = LEASE.saturating_add(OVERHANG);

@@ -27,7 +27,7 @@ use crate::{coverage, ctl};
 use common::ctl::{CtlRep, CtlReq};
 use common::fs::{Attr, FsError, InodeNo, KillPriv, BLOCK, INLINE_MAX, IO_MAX};
 use common::msg::{ChannelKind, FsOp, FsRep, LookedUp};
-use raftd::raft::read_lease;
+use common::timing::READ_LEASE_MAX;
 use std::cell::Cell;
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -86,7 +86,7 @@ fn has_lost_session(file: &Handle) -> bool {
         return true;
     }
     let replies = ctl::request(&file.client.host, CtlReq::ShowSummary, DFSCTL_TIMEOUT);
-    let evicted = coverage::evicted_since(file.opened.time.saturating_sub(read_lease::LENGTH_MAX));
+    let evicted = coverage::evicted_since(file.opened.time.saturating_sub(READ_LEASE_MAX));
     match replies.unwrap_or_default().first() {
         Some(CtlRep::Summary(summary)) => evicted.contains(&summary.node),
         _ => !evicted.is_empty(),

@@ -17,7 +17,7 @@
 use super::dentry_table::Name;
 use crate::state::ttl::Ttl;
 use common::fs::InodeNo;
-use common::msg::KERNEL_SLACK;
+use common::timing::KERNEL_SLACK;
 use std::collections::BTreeMap;
 use std::ops::RangeFrom;
 use std::sync::Arc;

@@ -21,11 +21,9 @@ use common::ctl::margin::{Demand, Margin};
 use common::ctl::{CtlLock, CtlQuota, CtlReq, MemberRole, PeerState};
 use common::fs::NodeId;
 use common::lock::LockRange;
+use common::timing::DEAD_AFTER;
 use std::collections::HashMap;
 use std::path::Path;
-
-/// After so many seconds raftd presumes a node dead, and releases the files that it may have open.
-const DEAD_AFTER: u64 = 9 * 60;
 
 /// All quotas with their usage.  The first is that of the entire file system.
 pub fn quotas(socket: &Path) -> Outcome<Vec<CtlQuota>> {
@@ -51,7 +49,7 @@ pub fn absent_node(socket: &Path) -> Outcome<Option<NodeId>> {
     let peers = show(socket, &CtlReq::ShowPeers)?.peers.into_iter();
     // A witness has no session, and so no open files.
     let mut peers = peers.filter(|p| p.member != Some(MemberRole::Witness));
-    let absent = peers.find(|p| p.state == PeerState::Down && p.since < DEAD_AFTER);
+    let absent = peers.find(|p| p.state == PeerState::Down && p.since < DEAD_AFTER.as_secs());
     Ok(absent.map(|peer| peer.id))
 }
 
