@@ -43,7 +43,7 @@ use crate::util::invalid;
 use bytes::Bytes;
 use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN};
 use common::ctl::{member::RESYNC_DISK_FULL, CtlSync};
-use common::fs::{InodeNo, NodeId, BLOCK};
+use common::fs::{InodeNo, NodeId, BLOCK, FILE_MAX};
 use common::{fatal, log_warn, log_warnx};
 use futures_util::stream::FuturesOrdered;
 use futures_util::StreamExt;
@@ -186,6 +186,9 @@ pub(super) struct DataTransfer<'a> {
     /// The inode at which the search for stale files continues; None when it is finished.
     next: Option<InodeNo>,
     files: VecDeque<StaleFile>,
+    /// The files with charged blocks beyond their ends.  These are preallocated last, because they
+    /// may need the space of holes in other files.
+    tails: Vec<StaleFile>,
     unsynced_bytes: u64,
     unsynced_files: u64,
     /// Until the transfer is complete, a power cut may discard these: the next one fetches them.
@@ -223,6 +226,7 @@ impl<'a> DataTransfer<'a> {
             history,
             next: Some(InodeNo(0)),
             files: VecDeque::new(),
+            tails: Vec::new(),
             unsynced_bytes: 0,
             unsynced_files: 0,
             synced: Unregistered::default(),
@@ -289,6 +293,9 @@ impl<'a> DataTransfer<'a> {
             }
         }
         block_in_place(|| {
+            for file in &self.tails {
+                self.reserve_tail(file)?;
+            }
             self.sync();
             self.store.data().protect(&self.synced)?;
             self.commit_checksums(0)
@@ -360,7 +367,10 @@ impl<'a> DataTransfer<'a> {
             let extent = extent.filter(|(n, _)| n.saturating_mul(EXTENT_BYTES) < file.size);
             let Some((extent, bitmap)) = extent else {
                 self.punch_hole(&file, file.size)?;
-                self.reserve_tail(&file)?;
+                let tail = self.next_run(file.ino, file.size.div_ceil(BLOCK));
+                if tail.map_err(io::Error::other)?.is_some() {
+                    self.tails.push(file);
+                }
                 self.progress.files.fetch_add(1, Relaxed);
                 continue;
             };
@@ -512,16 +522,17 @@ impl<'a> DataTransfer<'a> {
         Ok(())
     }
 
-    /// The first run of charged blocks at or after block `from`.
+    /// The first run of charged blocks at or after block `from`, within the largest file size.
     fn next_run(&self, ino: InodeNo, from: u64) -> Result<Option<Range<u64>>, MetaError> {
         let view = self.new.read();
         let SearchResult::Found(start) = extent::find_data(&view, ino, from, usize::MAX)? else {
             return Ok(None);
         };
-        Ok(match extent::find_hole(&view, ino, start, usize::MAX)? {
-            SearchResult::Found(end) | SearchResult::Paused(end) => Some(start..end),
-            SearchResult::NotFound => None,
-        })
+        let end = match extent::find_hole(&view, ino, start, usize::MAX)? {
+            SearchResult::Found(end) | SearchResult::Paused(end) => end.min(FILE_MAX / BLOCK),
+            SearchResult::NotFound => return Ok(None),
+        };
+        Ok((start < end).then_some(start..end))
     }
 
     /// Writes a peer's reply, syncing at intervals.  Blocks that were not sent still get space.

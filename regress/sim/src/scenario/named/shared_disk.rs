@@ -42,6 +42,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     replay_of_preallocations,
     replay_of_released_preallocations,
     preallocation_across_resync,
+    preallocation_of_space_that_a_resync_frees,
     pressure_during_removals,
     pressure_during_large_removals,
     pressure_after_power_loss,
@@ -170,22 +171,27 @@ fn replay_of_released_preallocations() {
     });
 }
 
+/// Makes host 3 the one with the smallest disk, and returns most of the file system's free space.
+fn fillable_bytes() -> u64 {
+    let size = disk::size(3);
+    for host in [1, 2] {
+        let bytes = 10 * size.bytes;
+        disk::set_size(host, Space { bytes, ..size });
+    }
+    // Await a checkpoint, because a replay of a file's creation would empty it.
+    sleep(secs(40));
+    let totals = superblock::load(&digests::store(1).meta().read()).unwrap();
+    let free = totals.capacity.unwrap().bytes - totals.disk_blocks() * BLOCK;
+    free - scaled(PRESSURE_ENDS) / 2
+}
+
 /// Preallocates most of the file system in steps, calls `then` with that file and the length, and
 /// kills host 3.
 fn replay_preallocations(then: fn(&Cluster, InodeNo, u64)) {
     const STEPS: u64 = 40;
     let cluster = Cluster::form(Layout::static_peers(3));
     let file = TestFile::create(&cluster, "file");
-    let size = disk::size(3);
-    for host in [1, 2] {
-        let bytes = 10 * size.bytes;
-        disk::set_size(host, Space { bytes, ..size });
-    }
-    // Await a checkpoint, because a replay of the file's creation would empty it.
-    sleep(secs(40));
-    let totals = superblock::load(&digests::store(1).meta().read()).unwrap();
-    let free = totals.capacity.unwrap().bytes - totals.disk_blocks() * BLOCK;
-    let step = (free - scaled(PRESSURE_ENDS) / 2) / STEPS;
+    let step = fillable_bytes() / STEPS;
     for n in 0..STEPS {
         // A replayed change of the size would free the later steps.
         let bytes = n * step..(n + 1) * step;
@@ -228,6 +234,32 @@ fn preallocation_across_resync() {
     truncate(&cluster, sparse.ino, 4 * BLOCK + 1);
     schedule_resync(3);
     cluster.heal(outage);
+    expect_space_of_host_1(&cluster, &files);
+    cluster.finish();
+}
+
+/// A resync preallocates with the space that it frees in a file with a higher inode number.
+fn preallocation_of_space_that_a_resync_frees() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let files = ["reserved", "punched"].map(|name| TestFile::create_unwritten(&cluster, name));
+    let [reserved, punched] = &files;
+    let bytes = 0..fillable_bytes() / BLOCK * BLOCK;
+    let change = |ino, how, keep_size| fallocate_with(&cluster, ino, how, bytes.clone(), keep_size);
+    change(punched.ino, FallocateMode::Reserve, false);
+    sleep(secs(3));
+
+    let outage = cluster.inject(Down(3, Stop));
+    change(punched.ino, FallocateMode::Punch, true);
+    sleep(secs(3));
+    change(reserved.ino, FallocateMode::Reserve, true);
+    schedule_resync(3);
+    cluster.heal(outage);
+    expect_space_of_host_1(&cluster, &files);
+    cluster.finish();
+}
+
+/// Once host 3 is current, its backing files must take the same space as those of host 1.
+fn expect_space_of_host_1(cluster: &Cluster, files: &[TestFile]) {
     cluster.retry("resync", || {
         let is_current = cluster.node(3).is_current();
         is_current.then_some(()).ok_or("host 3 is behind".into())
@@ -245,7 +277,6 @@ fn preallocation_across_resync() {
             fail!("space: host 3 has {:?}, host 1 {:?}", blocks(3), blocks(1));
         }
     }
-    cluster.finish();
 }
 
 /// Lets another program take all but a little of the disk of host 3.
