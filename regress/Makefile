@@ -27,8 +27,8 @@ LIST =	sh cluster/list
 # For "make cluster".
 SUBJECT =	all
 
-.PHONY: all setup build demo test regress checks full thorough ahead kernels arm64 services bench compare
-.PHONY: $(STATIC) $(BUILDING) unit sim packages cluster openbsd-kit clean
+.PHONY: all setup build demo quick test regress checks full thorough ahead kernels arm64 services
+.PHONY: $(STATIC) $(BUILDING) bench compare unit sim packages cluster openbsd-kit clean
 .NOTPARALLEL:
 
 all regress: test
@@ -40,6 +40,10 @@ demo:
 	@sh cluster/demo -n
 	@sh ./setup demo
 	@sh cluster/demo
+
+# Needs no root, and installs nothing.
+quick:
+	@$(RUN) sim-few unit-fast
 
 test:
 	@sh ./setup test
