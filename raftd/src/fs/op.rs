@@ -16,6 +16,7 @@
 //! variants and fields may be renamed or appended, but never reordered or removed.
 
 mod describe;
+mod placeholder;
 
 pub use describe::Class;
 

@@ -110,7 +110,7 @@ impl Client {
     /// Whether `msg` needs `announce_batch`.
     pub(super) fn starts_batch(&self, msg: &FusedToRaftd) -> bool {
         let (scope, read_index) = (changed_inodes(msg), &self.mounts.read_barrier);
-        !scope.is_empty() && read_index.is_left_to_leader(&Op::AcquirePartial { scope })
+        !scope.is_empty() && read_index.is_left_to_leader(&Op::any_change_to(scope))
     }
 
     /// Returns `first` and the messages behind it, once no other node caches what they change.
@@ -141,8 +141,7 @@ impl Client {
         if scope.intersects(&new) {
             scope.add(&new);
         }
-        // This operation stands for any change to these inodes.  It is not proposed.
-        let any_change = Op::AcquirePartial { scope };
+        let any_change = Op::any_change_to(scope);
         wait(self.mounts.read_barrier.clone().await_holders(any_change));
         Ok(batch)
     }

@@ -125,7 +125,8 @@ impl Mounts {
     }
 
     async fn release_inherited(self: &Arc<Self>, session: SessionId) {
-        // This follows the fillers, and also reinstates an evicted session.
+        // The previous raftd may have had a delegation.  Even if it had none, this operation is
+        // needed: it follows the fillers, and reinstates an evicted session.
         let _ = self
             .proposer
             .commit(Op::ReleaseDelegation { session }, NO_DEADLINE)

@@ -80,8 +80,7 @@ async fn transfer(consensus: Consensus, to: Target) -> bool {
     };
     // The target will not wait for the leases of this term to end, so end them.
     leases.void_for_transfer(raft.metrics().borrow_watched().current_term);
-    // This operation only stands for a change to any inode.
-    leases.narrow_for(raft, None, &[&Op::AcquireGlobal]).await;
+    leases.narrow_for(raft, None, &[&Op::any_change()]).await;
     if raft.trigger().transfer_leader(target).await.is_err() {
         return false;
     }

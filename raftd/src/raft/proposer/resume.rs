@@ -24,14 +24,10 @@ use super::Proposer;
 use crate::fs::op::Op;
 use crate::fs::session::SessionRecord;
 use crate::fs::Outcome;
-use common::fs::{FsError, SessionId};
+use common::fs::FsError;
 use common::log_info;
 use std::time::Duration;
 
-/// A session can release only its own delegation, and none has this ID.
-const FILLER: Op = Op::ReleaseDelegation {
-    session: SessionId(0),
-};
 /// A journal with more unresolved proposals than this is damaged.
 const FILLERS_MAX: u64 = 1 << 20;
 
@@ -46,7 +42,7 @@ impl Window {
         self.sent = saved.first - 1;
         let filler = |_| Pending {
             is_filler: true,
-            ..Pending::internal(FILLER)
+            ..Pending::internal(Op::filler())
         };
         self.pending.extend((saved.first..=saved.sent).map(filler));
         for (seq, slot) in self.journal.unresolved(saved.first) {

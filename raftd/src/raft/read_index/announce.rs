@@ -108,8 +108,7 @@ impl ReadIndex {
                 held.change_began.notified().await;
                 continue;
             };
-            // This operation stands for any change to these inodes.  It is not proposed.
-            let op = Op::AcquirePartial { scope };
+            let op = Op::any_change_to(scope);
             if self.may_postpone(&op) {
                 // A slow reply must not delay the next announcement.
                 let _ = timeout(KEPT / 2, self.clone().await_holders(op)).await;
