@@ -13,7 +13,8 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 """layers.py: fails on an import from a higher layer, on an import cycle between sibling
-modules, and on a source file that is too long.  Unit tests at the end of a file do not count.
+modules, on a name outside the folders that may use it, and on a source file that is too long.
+Unit tests at the end of a file do not count.
 A module and its own children may refer to each other."""
 
 import re
@@ -30,6 +31,13 @@ LAYERS = {
     "src": "",
     "regress/conform/src": "",
     "regress/sim/src": "",
+}
+# Patterns of code, and the only modules of raftd that may contain them.  The ordinary path reaches
+# "ahead yes" through mount/ahead/mod.rs, and takes its placeholders from fs/op/placeholder.rs.
+CONFINED = {
+    r"\bsession::delegation\b|\.delegations\(\)": "mount/ahead session cluster node",
+    r"\bAcquire(Global|Partial)\b": "fs session/delegation",
+    r"\bReleaseDelegation\b": "fs session mount/session",
 }
 LINES_MAX = 700
 TESTS = re.compile(r"^#\[cfg\((all\()?test\b.*\n(pub\S* )?mod \w+ \{", re.MULTILINE)
@@ -77,6 +85,15 @@ def module_of(file, root):
     return parts[:-1] if parts[-1] in ("mod", "lib", "main") else parts
 
 
+def misplaced(module, code):
+    """The names in a module of raftd that are confined to other modules."""
+    for pattern, places in CONFINED.items():
+        found = re.search(pattern, re.sub(r"//.*", "", code))
+        path = "/".join(module) + "/"
+        if found and not any(path.startswith(place + "/") for place in places.split()):
+            yield f"uses {found[0]}, which belongs in: {places}"
+
+
 def violations(root, layers):
     rank = {name: n for n, layer in enumerate(layers.split(">")) for name in layer.split()}
     files = {file: module_of(file, root) for file in sorted(root.rglob("*.rs"))}
@@ -90,6 +107,8 @@ def violations(root, layers):
         # clippy.toml covers the rest of env/, but cannot tell a re-export from its original.
         if "env" in rank and module and module[0] != "env" and BYPASS.search(code):
             yield f"{file}: uses the file system without env::file"
+        if root.parent.name == "raftd":
+            yield from (f"{file}: {text}" for text in misplaced(module, code))
         for path in imports(module, code):
             # The first level at which the two paths differ.
             depth = next((n for n, (a, b) in enumerate(zip(module, path)) if a != b), None)

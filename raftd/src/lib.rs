@@ -51,7 +51,7 @@
 //!    `space::compaction` frees the log.
 //!
 //! With `ahead yes`, a node that fills directories it has just created takes a write delegation
-//! for them.  `mount::speculate` then acknowledges its changes there at once, and they are
+//! for them.  `mount::ahead` then acknowledges its changes there at once, and they are
 //! committed in batches.  Another node recalls the delegation before it uses those files.
 //!
 //! # Data on disk

@@ -16,7 +16,7 @@
 //! and gives the replies their TTLs.
 
 use super::gates::GateState;
-use super::speculate::MutationRequest;
+use super::request::MutationRequest;
 use super::{Client, FsResult};
 use crate::env::clock::Instant;
 use crate::fs::cache_scope::CacheScope;

@@ -19,7 +19,7 @@
 //! If it fails, they are freed again (fs/snapshot/advance.rs).
 
 use super::backpressure::halfway_to;
-use super::speculate::MutationRequest;
+use super::request::MutationRequest;
 use super::{Client, FsResult, Mounts};
 use crate::env::clock::Instant;
 use crate::env::task::block_in_place;

@@ -55,7 +55,7 @@ impl Client {
     /// Call this after the invalidations of another client's entry are queued.
     pub(super) fn queue_dir_attrs(&self, applied: &Applied) {
         // Speculative changes would not be as of this index.
-        if self.mounts.delegations.is_enabled() {
+        if self.mounts.ahead.is_enabled() {
             return;
         }
         let index = applied.index;

@@ -209,7 +209,7 @@ impl Client {
     /// the operations that it has acknowledged early.
     fn range_to_lock(&self, range: LockRange) -> FsResult<LockRange> {
         match range {
-            LockRange::EXEC if self.mounts.delegations.is_enabled() => Err(FsError::Unsupported),
+            LockRange::EXEC if self.mounts.ahead.is_enabled() => Err(FsError::Unsupported),
             _ => Ok(range),
         }
     }

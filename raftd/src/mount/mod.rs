@@ -30,6 +30,7 @@
 //! | `dfsctl` | dfsctl as a client without a kernel; transactions |
 //! | `request`, `prospect` | routes each request, once this node may serve it; whether it waits for that |
 //! | `read`, `read_lease` | read-only requests; the lease that spares fused some of them |
+//! | `read_point` | the log index of a reply |
 //! | `cache_lease` | names and permissions that a kernel may cache, and for how long |
 //! | `gates` | recalls them from a kernel that keeps them beyond the lease |
 //! | `file_data`, `backpressure` | readers and writers of a file whose queue lags |
@@ -41,7 +42,7 @@
 //! | `copy` | mutations that need copies of extents for a snapshot |
 //! | `snapshot` | reads of snapshots, for the snapshot mount and for dfsctl |
 //! | `pending` | accepted mutations that are not applied yet |
-//! | `speculate`, `loss` | mutations under a write delegation; reporting their loss |
+//! | `ahead` | the mount option `ahead yes`; its mod.rs says what the other modules need to know |
 //! | `invalidate`, `known` | cache invalidation; the inodes that need them |
 //! | `dir_attrs` | attributes that follow the invalidation of a directory |
 //! | `lock`, `closed_locks` | file locks; waiting for those of closed files to be released |
@@ -52,6 +53,7 @@
 //! | `load` | the requests by user, process and inode, for dfsctl top |
 
 mod absence;
+mod ahead;
 mod atime;
 mod backpressure;
 mod cache_lease;
@@ -74,7 +76,6 @@ mod latency;
 mod live;
 mod load;
 mod lock;
-mod loss;
 mod low_space;
 mod multi_entry;
 mod open;
@@ -83,12 +84,12 @@ mod pending;
 pub mod prospect;
 mod read;
 mod read_lease;
+mod read_point;
 mod request;
 mod resume;
 mod session;
 mod slow_log;
 pub mod snapshot;
-mod speculate;
 pub mod subtree;
 mod waiting;
 mod write;
@@ -102,12 +103,12 @@ use crate::raft::proposer::{ClientId, Proposer};
 use crate::raft::read_index::ReadIndex;
 use crate::raft::read_lease::LocalChange;
 use crate::session::commands::CommandLocks;
-use crate::session::delegation::Delegations;
 use crate::session::locks::Locks;
 use crate::session::staleness::{Staleness, Uncertain};
 use crate::store::Store;
 use crate::util::{Condvar, Mutex, RwLock};
 use absence::Absence;
+pub use ahead::{Ahead, LOSS_REMEDY};
 use atime::Accesses;
 use channel::Channel;
 use closed_locks::UnlockQueries;
@@ -122,8 +123,6 @@ use known::KnownInodes;
 use latency::LatencyQueries;
 pub use latency::MountStats;
 use live::LiveMounts;
-use loss::Losses;
-pub use loss::LOSS_REMEDY;
 use low_space::LowSpace;
 use orphan::Orphans;
 use pending::PendingMutations;
@@ -147,7 +146,7 @@ pub struct Mounts {
     pub locks: Arc<Locks>,
     pub commands: Arc<CommandLocks>,
     pub read_barrier: ReadIndex,
-    pub delegations: Arc<Delegations>,
+    pub ahead: Ahead,
     pub dirty: DirtyReads,
     /// Set once this node has applied everything that was committed before its start, and has
     /// reported its disk capacity.  Until then only `dirty` mounts serve requests.
@@ -181,7 +180,6 @@ pub struct Mounts {
     has_snapshots: AtomicBool,
     /// The bytes of the writes in the backlogs of all mounts.
     backlog_bytes: AtomicUsize,
-    losses: Mutex<Losses>,
     unlock_queries: UnlockQueries,
     /// Counts the requests of all dfsctl clients.
     meter: Meter,
@@ -249,8 +247,7 @@ pub struct Client {
     has_pins: AtomicBool,
     /// The ID of the snapshot that each slot in this client's inode numbers means.
     snapshot_slots: Mutex<HashMap<u16, u64>>,
-    /// When speculation last waited in vain for ordinary mutations to end.
-    drain_failed_at: Mutex<Option<Instant>>,
+    speculation: ahead::Speculation,
     /// The references that fused holds to open inodes.
     handles: AtomicU64,
     /// What to add to `handles` for the number of open files, as of fused's last `LeaseUse`.
@@ -280,7 +277,7 @@ impl Mounts {
     pub fn new(
         locks: Arc<Locks>,
         read_barrier: ReadIndex,
-        delegations: Arc<Delegations>,
+        ahead: Ahead,
         dirty: DirtyReads,
         recovered: watch::Receiver<bool>,
         quorum: watch::Receiver<bool>,
@@ -294,7 +291,7 @@ impl Mounts {
             commands: CommandLocks::new(locks.clone()),
             locks,
             read_barrier,
-            delegations,
+            ahead,
             dirty,
             recovered,
             quorum,
@@ -319,7 +316,6 @@ impl Mounts {
             low_space: Mutex::default(),
             has_snapshots: AtomicBool::new(false),
             backlog_bytes: AtomicUsize::new(0),
-            losses: Mutex::default(),
             unlock_queries: UnlockQueries::new(first),
             meter: Meter::new(),
             next_load_query: AtomicU64::new(first),
@@ -373,7 +369,7 @@ impl Mounts {
             self.absence.must_report.notify_one();
         }
         if client.conf.ahead {
-            self.delegations.enable();
+            self.ahead.enable();
         }
         let quorum = *self.quorum.borrow();
         client.push(&RaftdToFused::Quorum(quorum));
@@ -436,7 +432,7 @@ impl Mounts {
             drained: watch::Sender::new(0),
             has_pins: AtomicBool::new(false),
             snapshot_slots: Mutex::default(),
-            drain_failed_at: Mutex::default(),
+            speculation: ahead::Speculation::default(),
             handles: AtomicU64::new(0),
             unpinned_opens: AtomicI64::new(0),
             backlog: Mutex::default(),

@@ -17,7 +17,6 @@
 //! Handles are counted per mount and inode.  An unlinked inode stays while it has one (orphan.rs).
 
 use super::read::lookup;
-use super::request::run_or_spawn;
 use super::{Client, FsResult, OpenCount};
 use crate::env::clock::Instant;
 use crate::fs::inode;
@@ -33,46 +32,18 @@ use std::sync::Arc;
 const PIN_TRIES: usize = 16;
 
 impl Client {
-    /// Serves close, fsync and `WaitPending`, which wait for the pending writes of `ino`.  A close
-    /// does not under a write delegation, since other nodes must recall that before they read.
+    /// Serves close, fsync and `WaitPending`, which wait for the pending writes of `ino`.
     pub(super) fn serve_sync(self: &Arc<Self>, id: ReqId, ino: InodeNo, op: &FsOp, until: Instant) {
-        // If mounts may acknowledge operations before their commit, even the name of a file without
-        // pending writes may be uncommitted.
-        let flushes = matches!(op, FsOp::Fsync { .. }) && self.mounts.delegations.is_enabled();
-        let is_clean = |ino| !self.mounts.has_pending(ino);
-        if !flushes && self.to_global_ino(ino).is_ok_and(is_clean) {
-            return self.reply(id, self.applied(), Ok(FsRep::Done));
+        if self.mounts.ahead.is_enabled() {
+            return self.serve_sync_ahead(id, ino, op, until);
         }
-        if matches!(op, FsOp::Close { .. }) && self.mounts.delegations.is_speculating() {
-            return self.reply(id, self.applied(), Ok(FsRep::Speculative));
-        }
+        let ino = match self.to_global_ino(ino) {
+            Ok(ino) => ino,
+            Err(e) => return self.reply(id, self.applied(), Err(e)),
+        };
         let client = self.clone();
-        // A speculative mutation has no deadline.
-        if let (Ok(ino), false) = (
-            self.to_global_ino(ino),
-            self.mounts.delegations.is_enabled(),
-        ) {
-            let reply = move || client.reply(id, client.applied(), Ok(FsRep::Done));
-            return self.mounts.after_pending(ino, reply);
-        }
-        run_or_spawn(async move {
-            let synced = match client.to_global_ino(ino) {
-                Ok(ino) if flushes => client.fsync(id, ino, until).await,
-                Ok(ino) => client.mounts.wait_pending(ino, until).await,
-                Err(e) => Err(e),
-            };
-            client.reply(id, client.applied(), synced.map(|()| FsRep::Done));
-        });
-    }
-
-    /// Waits until the file's pending writes, and all operations that this node has acknowledged
-    /// before their commit, are committed.  Fails if one was lost.  `synced` only informs the
-    /// policy that decides where to acknowledge early.
-    async fn fsync(&self, id: ReqId, ino: InodeNo, deadline: Instant) -> FsResult<()> {
-        self.mounts.delegations.synced(ino);
-        self.mounts.wait_pending(ino, deadline).await?;
-        self.mounts.proposer.flush(deadline).await?;
-        self.take_loss(id, ino)
+        let reply = move || client.reply(id, client.applied(), Ok(FsRep::Done));
+        self.mounts.after_pending(ino, reply);
     }
 
     pub(super) async fn serve_lookup_current(

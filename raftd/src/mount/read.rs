@@ -120,7 +120,7 @@ impl Client {
         if !self.mounts.has_any_pending() {
             return None;
         }
-        let is_speculating = self.mounts.delegations.is_speculating();
+        let is_speculating = self.mounts.ahead.is_speculating();
         let Description { ino, class, .. } = op.describe();
         let global = || self.to_global_ino(ino).ok();
         let ino = match class {
@@ -312,7 +312,7 @@ impl Client {
         let size = (size as usize).min(IO_MAX);
         // Note the pending inodes first.  A write that resolves during the listing may be missing
         // from it, while the kernel already knows the larger size.
-        let is_speculating = self.mounts.delegations.is_speculating();
+        let is_speculating = self.mounts.ahead.is_speculating();
         let queued = self.mounts.pending_inodes();
         let reader = self.mounts.view();
         let last = dirent::last(&reader, ino).map_err(fs_error)?;

@@ -23,6 +23,7 @@ use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::dirent;
 use crate::fs::inode_set::InodeSet;
+use crate::fs::op::Op;
 use bytes::Bytes;
 use common::ctl::Wait;
 use common::fs::{Cred, FsError, InodeNo, ReqId};
@@ -39,6 +40,28 @@ pub(super) struct Request {
     pub op: FsOp,
     pub bulk: Bytes,
     pub channel: ChannelKind,
+}
+
+/// A request that changes the file system, converted to its log operation.
+#[derive(Clone)]
+pub(super) struct MutationRequest {
+    pub id: ReqId,
+    pub op: Op,
+    pub bulk: Bytes,
+    pub channel: ChannelKind,
+    pub deadline: Instant,
+    /// Its result is an open file.
+    pub opens: bool,
+    /// The caller wants it committed.
+    pub sync: bool,
+    /// A setattr by the creator of a file that is still open.  It is acknowledged once queued.
+    pub early: bool,
+    /// A write below the end of its file while a snapshot exists.  fused does not acknowledge it.
+    pub overwrites: bool,
+    /// Something is reserved for root, and the caller is another user.
+    pub is_unprivileged: bool,
+    /// The leader has postponed it once.
+    pub was_postponed: bool,
 }
 
 /// Runs `work` on this thread until it has to wait, and then continues it in a task.
@@ -244,10 +267,10 @@ impl Client {
         if self.read_point().is_latest(|| scope.clone()) {
             return Ok(());
         }
-        let (barrier, delegations) = (&self.mounts.read_barrier, &self.mounts.delegations);
+        let barrier = &self.mounts.read_barrier;
         let passed = barrier.wait_for_inodes(scope, &self.mounts.proposer, deadline);
         self.in_step(id, Wait::Barrier, passed).await?;
-        let recalled = delegations.recall_others(scope, deadline);
+        let recalled = self.mounts.ahead.recall_for_read(scope, deadline);
         self.in_step(id, Wait::Delegation(None), recalled).await?;
         self.mounts.wait_reinstated(deadline).await
     }

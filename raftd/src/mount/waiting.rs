@@ -267,7 +267,7 @@ impl Mounts {
             _ if is_behind && flushed <= applied => Some(Wait::Flush),
             _ => is_behind.then_some(Wait::Apply),
         };
-        let holder = self.delegations.awaited_holder();
+        let holder = self.ahead.awaited_holder();
         let recall = holder.map(|node| Wait::Delegation(Some(node)));
         let blocker = recall.filter(|_| self.proposer.is_blocked());
         Causes {

@@ -15,22 +15,21 @@
 //! Mutations.  They are proposed in the order of their channel, and get their final reply when this
 //! node has applied them.  Most writes are also acknowledged earlier, once queued.
 
+use super::ahead::Conflicts;
 use super::backpressure::halfway_to;
 use super::multi_entry::Remainder;
-use super::request::{wait, Request};
-use super::speculate::MutationRequest;
+use super::request::{wait, MutationRequest, Request};
 use super::{Client, FsResult};
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::op::{Op, PermCheck, RenameHow, WriteAt};
-use crate::fs::{footprint, minfree, Delegation, Outcome, Reply};
+use crate::fs::{footprint, minfree, Outcome, Reply};
 use crate::raft::proposer::{Permit, ProposeOptions};
-use crate::session::delegation::RecallKind;
 use crate::util::MutexGuard;
 use bytes::Bytes;
 use common::ctl::Wait;
 use common::edit::{Edit, Part};
-use common::fs::{Cred, FsError, InodeNo, NodeId};
+use common::fs::{Cred, FsError, InodeNo};
 use common::msg::{ChannelKind, FsOp, FsRep, RaftdToFused};
 use std::collections::VecDeque;
 use std::future::Future;
@@ -121,11 +120,10 @@ impl Client {
         });
     }
 
-    /// Unless the mutation can be acknowledged under a write delegation (`try_speculate`), proposes
-    /// it, after recalling other nodes' conflicting delegations.
+    /// Proposes a mutation, after recalling the conflicting delegations of other nodes.  With
+    /// `ahead yes`, `try_speculate` may acknowledge and propose it instead.
     fn mutate_now(self: &Arc<Self>, mut request: MutationRequest, waits: bool) {
         let (id, early) = (request.id, request.early);
-        self.mounts.delegations.note_proposal(&request.op);
         if self.try_speculate(&request) {
             return;
         }
@@ -133,8 +131,8 @@ impl Client {
         // Writes and `early` setattrs must not be reordered by waiting here, and open(2) has
         // already recalled their file's delegation.
         let conflicts = match early || matches!(request.op, Op::Write { .. }) {
-            true => Vec::new(),
-            false => self.mounts.delegations.conflicting(&request.op),
+            true => Conflicts::default(),
+            false => self.mounts.ahead.conflicts(&request.op),
         };
         if conflicts.is_empty() && !self.needs_copy_steps(&request.op) {
             return self.mutate_ordered(request, waits);
@@ -155,13 +153,8 @@ impl Client {
 
     /// Does what must precede the proposal of a mutation: recalls the delegations in `conflicts`,
     /// and copies extents for a snapshot.
-    async fn prepare(
-        &self,
-        request: &mut MutationRequest,
-        conflicts: &[(NodeId, Delegation)],
-    ) -> FsResult<()> {
-        let delegations = &self.mounts.delegations;
-        let recall = delegations.recall_all(conflicts, RecallKind::Return, request.deadline);
+    async fn prepare(&self, request: &mut MutationRequest, conflicts: &Conflicts) -> FsResult<()> {
+        let recall = self.mounts.ahead.recall(conflicts, request.deadline);
         self.in_step(request.id, Wait::Delegation(None), recall)
             .await?;
         self.copy_extents(request).await
@@ -196,7 +189,7 @@ impl Client {
             Some(permit) => self.propose_mutation(mutation, permit),
             None => {
                 self.set_step(mutation.request.id, Wait::Window);
-                self.mounts.delegations.enters_backlog();
+                self.mounts.ahead.enters_backlog();
                 self.mounts.read_barrier.held_lease().revoke_shares();
                 let queued = self.mounts.backlog_bytes.fetch_add(len, Ordering::Relaxed) + len;
                 let deferred = accepted.take_if(|_| len > 0 && queued > ACKNOWLEDGED_MAX);
@@ -265,7 +258,7 @@ impl Client {
                 .fetch_sub(bytes, Ordering::Relaxed);
             self.backlog_shrunk.notify_one();
             let count_left = || {
-                self.mounts.delegations.leaves_backlog();
+                self.mounts.ahead.leaves_backlog();
                 self.backlog_left.send_modify(|count| *count += 1);
             };
             match permit {
@@ -349,7 +342,7 @@ impl Client {
             }
             if let (Some((dir, name)), Ok(Reply::Entry { attr, created })) = (&creates, &outcome) {
                 if *created {
-                    client.mounts.delegations.created(*dir, name, attr);
+                    client.mounts.ahead.note_created(*dir, name, attr);
                 }
             }
             if let Some(rest) = rest.filter(|rest| client.has_remainder(rest, &outcome)) {

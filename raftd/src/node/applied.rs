@@ -80,8 +80,7 @@ pub(super) fn apply_callback(
             for change in &entry.changes {
                 mounts.locks.changed(change, index);
             }
-            mounts.delegations.applied(&entry);
-            mounts.check_loss(&entry);
+            mounts.track_delegations(&entry);
         }
         applied.send_replace(index);
     })

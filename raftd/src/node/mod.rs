@@ -131,7 +131,7 @@ impl Node {
     }
 
     pub fn delegations(&self) -> &Arc<Delegations> {
-        &self.mounts.delegations
+        self.mounts.ahead.delegations()
     }
 
     /// Applies a reloaded configuration; the parent has already refused changes that need a

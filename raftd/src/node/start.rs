@@ -23,7 +23,7 @@ use crate::env::clock::{sleep, timeout, Instant};
 use crate::env::net::TcpListener;
 use crate::env::task::{block_in_place, spawn};
 use crate::metrics::{ELECTIONS, LEADER_CHANGES};
-use crate::mount::{DirtyReads, Mounts};
+use crate::mount::{Ahead, DirtyReads, Mounts};
 use crate::peer::handshake::{LocalNode, NO_NODE_ID};
 use crate::peer::{server, Peers};
 use crate::raft::config::{self, Raft};
@@ -133,7 +133,7 @@ impl Node {
         let mounts = Mounts::new(
             locks.clone(),
             read_barrier.clone(),
-            delegations.clone(),
+            Ahead::new(delegations.clone()),
             DirtyReads {
                 staleness: staleness.clone(),
                 committed: if is_resyncing {

@@ -54,13 +54,13 @@ use crate::fs::payload::Payload;
 use crate::fs::{Change, Outcome};
 use crate::metrics::COMMIT;
 use crate::store::state_machine::Applied;
-use crate::util::Mutex;
+use crate::util::{Mutex, MutexGuard};
 use bytes::Bytes;
 use common::fs::{FsError, SessionId};
 use common::{fatalx, log_info};
 use journal::{Journal, RequestKey};
 use std::cell::LazyCell;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 pub use timer::BatchTimer;
@@ -276,6 +276,19 @@ impl Proposer {
             Ok(()) => self.queue(op, payload, options, permit, done, None),
             Err(e) => done(0, Err(e)),
         }
+    }
+
+    /// Takes the lock that orders speculative operations (acknowledged before their commit), and
+    /// counts them.  Replies sent under it leave in the order of the states that they describe.
+    pub fn order(&self) -> MutexGuard<'_, u64> {
+        self.order.lock()
+    }
+
+    /// Stops acknowledging before the commit.  The caller can queue under the returned order lock.
+    pub fn stop_speculation(&self) -> MutexGuard<'_, u64> {
+        let order = self.order();
+        self.speculating.store(false, Ordering::SeqCst);
+        order
     }
 
     /// Adds a pending operation.  Sends at once if it is awaited or a batch is full, and otherwise

@@ -21,7 +21,6 @@ use crate::fs::op::Op;
 use crate::fs::snapshot::{self, Snapshot};
 use crate::mount::{Client, FsResult, Mounts};
 use crate::raft::proposer::NO_DEADLINE;
-use crate::session::delegation::RecallKind;
 use common::ctl::Wait;
 use common::fs::{FsError, InodeNo, ReqId};
 use common::msg::FsRep;
@@ -120,9 +119,8 @@ impl Client {
             kind,
             pin: Some(self.id.0),
         };
-        let delegations = &self.mounts.delegations;
-        let conflicts = delegations.conflicting(&op);
-        let recall = delegations.recall_all(&conflicts, RecallKind::Return, deadline);
+        let conflicts = self.mounts.ahead.conflicts(&op);
+        let recall = self.mounts.ahead.recall(&conflicts, deadline);
         self.in_step(id, Wait::Delegation(None), recall).await?;
         self.in_step(id, Wait::Commit, self.commit_pin(op, deadline))
             .await?;

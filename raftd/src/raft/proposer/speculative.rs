@@ -34,12 +34,6 @@ const NSEC: u64 = 1_000_000_000;
 const SET_BACK: i64 = 5;
 
 impl Proposer {
-    /// Takes the lock that orders speculative operations (acknowledged before their commit), and
-    /// counts them.  Replies sent under it leave in the order of the states that they describe.
-    pub fn order(&self) -> MutexGuard<'_, u64> {
-        self.order.lock()
-    }
-
     pub fn is_speculating(&self) -> bool {
         self.speculating.load(Ordering::SeqCst)
     }
@@ -49,13 +43,6 @@ impl Proposer {
         let is_idle = !self.has_mutations();
         self.speculating.store(is_idle, Ordering::SeqCst);
         is_idle
-    }
-
-    /// Stops acknowledging before the commit.  The caller can queue under the returned order lock.
-    pub fn stop_speculation(&self) -> MutexGuard<'_, u64> {
-        let order = self.order();
-        self.speculating.store(false, Ordering::SeqCst);
-        order
     }
 
     fn has_mutations(&self) -> bool {

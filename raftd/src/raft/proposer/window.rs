@@ -170,7 +170,7 @@ impl Window {
                 self.rewinds += 1;
                 return None;
             }
-            // mount/loss.rs replaces the operation with a Nop.
+            // mount/ahead/loss.rs replaces the operation with a Nop.
             Verdict::DelegationLost => return None,
             Verdict::SessionEnded => fatalx!("session retired: another raftd runs as this node"),
         };

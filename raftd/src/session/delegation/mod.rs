@@ -27,7 +27,7 @@
 //!
 //! The node acknowledges early only while its lease lasts, which ends well before the leader can
 //! revoke.  Operations that are pending at a revocation are still committed unless they conflict
-//! (fs/revoked.rs); otherwise mount/loss.rs reports them.
+//! (fs/revoked.rs); otherwise mount/ahead/loss.rs reports them.
 
 mod filling;
 mod recall;

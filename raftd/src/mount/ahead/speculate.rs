@@ -14,21 +14,18 @@
 
 //! Mutations that are acknowledged before their commit, under a write delegation.
 //!
-//! All replies about delegated inodes carry the same index until the next entry is applied.  They
-//! are sent under the proposer's order lock, so that a newer one is never overtaken.
+//! Their replies are sent under the proposer's order lock, like those to reads (mount/read_point.rs).
 
-use super::request::wait;
-use super::Client;
 use crate::env::clock::{timeout_at, Instant};
 use crate::fs::delegation::SPECULATIVE_MAX;
-use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Command, Op, RenameHow};
 use crate::fs::payload::Payload;
 use crate::fs::{apply, inode, Change, DataOp, Delegation, Effects, Outcome, Reply};
+use crate::mount::request::{wait, MutationRequest};
+use crate::mount::Client;
 use crate::raft::proposer::{Done, Permit, Speculative};
 use crate::session::delegation::LossPath;
-use crate::util::MutexGuard;
-use bytes::Bytes;
+use crate::util::{Mutex, MutexGuard};
 use common::edit::Edit;
 use common::fs::{FsError, InodeNo, ReqId, Time};
 use common::log_warnx;
@@ -41,25 +38,11 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 /// After waiting in vain it does not wait again for this long: the whole mount waits with it.
 const DRAIN_PAUSE: Duration = Duration::from_secs(10);
 
-#[derive(Clone)]
-pub(super) struct MutationRequest {
-    pub id: ReqId,
-    pub op: Op,
-    pub bulk: Bytes,
-    pub channel: ChannelKind,
-    pub deadline: Instant,
-    /// Its result is an open file.
-    pub opens: bool,
-    /// The caller wants it committed.
-    pub sync: bool,
-    /// A setattr by the creator of a file that is still open.  It is acknowledged once queued.
-    pub early: bool,
-    /// A write below the end of its file while a snapshot exists.  fused does not acknowledge it.
-    pub overwrites: bool,
-    /// Something is reserved for root, and the caller is another user.
-    pub is_unprivileged: bool,
-    /// The leader has postponed it once.
-    pub was_postponed: bool,
+/// The state of speculation in one mount.
+#[derive(Default)]
+pub(in crate::mount) struct Speculation {
+    /// When it last waited in vain for ordinary mutations to end.
+    drain_failed_at: Mutex<Option<Instant>>,
 }
 
 /// A mutation that was executed speculatively.
@@ -70,26 +53,6 @@ struct Predicted {
     /// The inode whose backing file it writes to.  The bytes are there only after the apply, so
     /// fused gets the final reply then.
     written: Option<InodeNo>,
-}
-
-/// The applied index and the delegation of this node, at one moment.
-pub(super) struct ReadPoint {
-    applied: u64,
-    delegation: Option<Arc<Delegation>>,
-}
-
-impl ReadPoint {
-    /// Whether this node's write delegation covers these inodes, so that no node has a newer state.
-    pub fn is_latest(&self, scope: impl FnOnce() -> InodeSet) -> bool {
-        let covers = |delegation: &Arc<Delegation>| delegation.scope.covers(&scope());
-        self.delegation.as_ref().is_some_and(covers)
-    }
-
-    /// The log index with which to stamp a reply about these inodes: the applied one, plus one if
-    /// they are delegated to this node, since the reply then includes its uncommitted changes.
-    pub fn index(&self, scope: impl FnOnce() -> InodeSet) -> u64 {
-        self.applied + u64::from(self.is_latest(scope))
-    }
 }
 
 /// Whether the committed outcome of an operation matches its prediction.  Ignores the atime and the
@@ -120,21 +83,6 @@ impl MutationRequest {
 }
 
 impl Client {
-    /// Takes the lock that orders replies, if this node has a write delegation.
-    pub(super) fn order_lock(&self) -> Option<MutexGuard<'_, u64>> {
-        let is_delegated = self.mounts.delegations.current().is_some();
-        is_delegated.then(|| self.mounts.proposer.order())
-    }
-
-    /// Captures the applied index and this node's write delegation, to stamp a reply with.  Call it
-    /// before reading the state, which may then be newer than the index, never older.
-    pub(super) fn read_point(&self) -> ReadPoint {
-        ReadPoint {
-            applied: self.applied(),
-            delegation: self.mounts.delegations.speculative(),
-        }
-    }
-
     /// Invalidates the caches of this node's other mounts, whose reads see a predicted result too.
     fn invalidate_other_mounts(self: &Arc<Self>, changes: &[Change], index: u64) {
         let others = self.mounts.kernels().into_iter();
@@ -150,9 +98,12 @@ impl Client {
 
     /// Acknowledges a mutation before its commit; false if it must be committed first.  This needs
     /// the mount option `ahead`, inodes in a directory tree that this node is newly filling
-    /// (`loss_path`), a write delegation of them, and space in the queues.
-    pub(super) fn try_speculate(self: &Arc<Self>, request: &MutationRequest) -> bool {
-        let (delegations, op) = (&self.mounts.delegations, &request.op);
+    /// (`loss_path`), a write delegation of them, and space in the queues.  Every mount must call
+    /// this, because its mutations may move or remove the names in such a tree.
+    pub(in crate::mount) fn try_speculate(self: &Arc<Self>, request: &MutationRequest) -> bool {
+        let delegations = &self.mounts.ahead.delegations;
+        let op = &request.op;
+        delegations.note_proposal(op);
         if !self.conf.ahead || request.needs_commit() || self.mounts.is_disk_low() {
             return false;
         }
@@ -186,7 +137,7 @@ impl Client {
     /// If `op` creates an inode, asks for a write delegation of its directory, for later mutations.
     fn request_delegation(&self, op: &Op) {
         if let Some((dir, _)) = op.edit().created() {
-            self.mounts.delegations.request(dir);
+            self.mounts.ahead.delegations.request(dir);
         }
     }
 
@@ -208,11 +159,12 @@ impl Client {
             (proposer.is_speculating() || proposer.begin_speculation(&order)).then_some(order)
         };
         let mut order = take();
+        let failed_at = &self.speculation.drain_failed_at;
         let is_recent = |at: Instant| at.elapsed() < DRAIN_PAUSE;
-        if order.is_none() && !self.drain_failed_at.lock().is_some_and(is_recent) {
+        if order.is_none() && !failed_at.lock().is_some_and(is_recent) {
             wait(proposer.wait_no_mutations(Instant::now() + DRAIN_TIMEOUT));
             order = take();
-            *self.drain_failed_at.lock() = order.is_none().then(Instant::now);
+            *failed_at.lock() = order.is_none().then(Instant::now);
         }
         order
     }
@@ -230,7 +182,7 @@ impl Client {
             proposer.wait_queued_at_most(SPECULATIVE_MAX / 2).await;
             proposer.acquire(bytes).await
         };
-        let until = deadline.min(Instant::now() + self.mounts.delegations.lease.left());
+        let until = deadline.min(Instant::now() + self.mounts.ahead.delegations.lease.left());
         wait(timeout_at(until, permit)).ok()
     }
 
@@ -265,7 +217,7 @@ impl Client {
         *order += 1;
         let edit = cmd.op.edit();
         if let (Ok(Reply::Entry { attr, .. }), Some((dir, name))) = (&outcome, edit.created()) {
-            self.mounts.delegations.created(dir, name, attr);
+            self.mounts.ahead.delegations.created(dir, name, attr);
         }
         let has_data = |op: &DataOp| !matches!(op, DataOp::Remove { .. });
         let has_data = effects.data.iter().any(has_data);

@@ -19,12 +19,12 @@
 //! EIO from the next fsync(2), rename(2) or link(2) of each file concerned and of each directory
 //! above it, in case another program has taken the first error.
 
-use super::{Client, Mounts};
 use crate::env::task::block_in_place;
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
 use crate::fs::{footprint, path, Verdict};
 use crate::meta::MetaResult;
+use crate::mount::{Client, Mounts};
 use crate::session::delegation::LossPath;
 use crate::store::state_machine::Applied;
 use common::fs::{FsError, InodeNo, ReqId};
@@ -46,7 +46,7 @@ pub(super) struct Losses {
 
 impl Mounts {
     /// If apply found this node's write delegation lost, discards and logs all operations under it.
-    pub fn check_loss(&self, applied: &Applied) {
+    pub(super) fn check_loss(&self, applied: &Applied) {
         let is_lost = |verdict: &Verdict| *verdict == Verdict::DelegationLost;
         let lost = applied.verdicts.iter().position(is_lost);
         let Some((origin, at)) = applied.origin.zip(lost) else {
@@ -84,13 +84,13 @@ impl Mounts {
         for done in self.proposer.take_speculative(&order, depends) {
             done(0, Err(FsError::Io));
         }
-        self.losses.lock().unsynced.extend(affected);
+        self.ahead.losses.lock().unsynced.extend(affected);
         self.store.meta().drop_speculative(u64::MAX);
         self.invalidate(index);
     }
 
     /// After a restart: records the acknowledged changes that the previous raftd had not committed.
-    pub(super) fn inherit_losses(&self) {
+    pub(in crate::mount) fn inherit_losses(&self) {
         let journal = self.proposer.journal();
         let count = journal.fail_speculative();
         if count > 0 {
@@ -98,7 +98,7 @@ impl Mounts {
         }
         let lost = journal.lost().flat_map(|loss| [loss.ino, Some(loss.dir)]);
         let affected = self.with_ancestors(lost.flatten());
-        self.losses.lock().unsynced.extend(affected);
+        self.ahead.losses.lock().unsynced.extend(affected);
     }
 
     /// Whether `op` uses an inode in `lost`, or renames or links one that is `affected`.
@@ -131,7 +131,7 @@ impl Mounts {
 
     /// Logs the number and the paths of the new losses; `state` is "lost" or "possibly lost".
     fn log_losses(&self, state: &str) {
-        let loss_paths = std::mem::take(&mut self.losses.lock().unlogged);
+        let loss_paths = std::mem::take(&mut self.ahead.losses.lock().unlogged);
         let count = loss_paths.len();
         log_warnx!("{count} acknowledged changes: not committed: {state}");
         let mut paths: BTreeMap<InodeNo, BTreeSet<Vec<u8>>> = BTreeMap::new();
@@ -155,12 +155,12 @@ impl Mounts {
     /// Fails with EIO, once, a rename or link of a file or directory that has lost acknowledged
     /// changes (`unsynced`), so that a program does not publish incomplete work.  Call it under the
     /// proposer's order lock, which excludes a concurrent loss.
-    pub(super) fn check_publishes(&self, op: &Op) -> Result<(), FsError> {
-        if self.losses.lock().unsynced.is_empty() {
+    pub(in crate::mount) fn check_publishes(&self, op: &Op) -> Result<(), FsError> {
+        if self.ahead.losses.lock().unsynced.is_empty() {
             return Ok(());
         }
         let published = footprint::published(&self.view(), op).unwrap_or_default();
-        let unsynced = &mut self.losses.lock().unsynced;
+        let unsynced = &mut self.ahead.losses.lock().unsynced;
         match published.iter().filter(|ino| unsynced.remove(ino)).count() {
             0 => Ok(()),
             _ => Err(FsError::Io),
@@ -176,7 +176,7 @@ impl Mounts {
     /// The next fsync(2) on their mount still fails.
     pub fn clear_loss_alarm(&self) {
         self.proposer.clear_losses();
-        self.losses.lock().unsynced = HashSet::new();
+        self.ahead.losses.lock().unsynced = HashSet::new();
     }
 }
 
@@ -188,7 +188,7 @@ impl Client {
         if let Some(ino) = file.filter(|ino| self.has_open(*ino)) {
             self.push(&RaftdToFused::Lost { ino });
         }
-        let mut losses = self.mounts.losses.lock();
+        let mut losses = self.mounts.ahead.losses.lock();
         losses.unsynced.extend(file);
         losses.unlogged.push(loss_path);
         let journal = self.mounts.proposer.journal();
@@ -202,14 +202,14 @@ impl Client {
     }
 
     /// Tells a new connection of the losses that an earlier one may not have reported.
-    pub(super) fn report_earlier_losses(&self) {
+    pub(in crate::mount) fn report_earlier_losses(&self) {
         if !self.conf.ahead {
             return;
         }
         if self.mounts.proposer.journal().losses() > 0 {
             self.fail_next_fsync();
         }
-        let unsynced = self.mounts.losses.lock().unsynced.clone();
+        let unsynced = self.mounts.ahead.losses.lock().unsynced.clone();
         for ino in unsynced.into_iter().filter(|ino| self.has_open(*ino)) {
             self.push(&RaftdToFused::Lost { ino });
         }
@@ -220,7 +220,7 @@ impl Client {
     pub(super) fn take_loss(&self, id: ReqId, ino: InodeNo) -> Result<(), FsError> {
         let (proposer, request) = (&self.mounts.proposer, self.request_key(id));
         let of_mount = request.is_some_and(|request| proposer.report_loss(request));
-        let of_inode = self.mounts.losses.lock().unsynced.remove(&ino);
+        let of_inode = self.mounts.ahead.losses.lock().unsynced.remove(&ino);
         match of_mount || of_inode {
             true => Err(FsError::Io),
             false => Ok(()),
