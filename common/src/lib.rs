@@ -27,6 +27,7 @@
 //! | `lookup`              | messages between fused and the lookup process               |
 //! | `fs`, `lock`, `xattr` | IDs, attributes, errors and limits of the file system       |
 //! | `edit`                | the names, permissions and data that an operation changes   |
+//! | `early_reply`         | whether write(2) returns before the write is applied        |
 //! | `acl`                 | the encoding of POSIX ACLs                                  |
 //! | `transaction`         | conditions and changes that are committed together          |
 //! | `snapshot`            | names, limits, inode numbers and listings of snapshots      |
@@ -64,6 +65,7 @@ pub mod acl;
 pub mod checksum;
 pub mod conf;
 pub mod ctl;
+pub mod early_reply;
 pub mod edit;
 pub mod fs;
 pub mod getopt;

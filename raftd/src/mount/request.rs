@@ -26,6 +26,7 @@ use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
 use bytes::Bytes;
 use common::ctl::Wait;
+use common::early_reply::WriteFacts;
 use common::fs::{Cred, FsError, InodeNo, ReqId};
 use common::msg::{ChannelKind, Class, Description, FsOp, Reads};
 use futures_util::FutureExt;
@@ -52,12 +53,10 @@ pub(super) struct MutationRequest {
     pub deadline: Instant,
     /// Its result is an open file.
     pub opens: bool,
-    /// The caller wants it committed.
-    pub sync: bool,
+    /// For a write, the facts as of its arrival.  Those about space are added when it is queued.
+    pub write: WriteFacts,
     /// A setattr by the creator of a file that is still open.  It is acknowledged once queued.
     pub early: bool,
-    /// A write below the end of its file while a snapshot exists.  fused does not acknowledge it.
-    pub overwrites: bool,
     /// Something is reserved for root, and the caller is another user.
     pub is_unprivileged: bool,
     /// The leader has postponed it once.

@@ -13,7 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Mutations.  They are proposed in the order of their channel, and get their final reply when this
-//! node has applied them.  Most writes are also acknowledged earlier, once queued.
+//! node has applied them.  Most writes are also acknowledged earlier (`common::early_reply`).
 
 use super::ahead::Conflicts;
 use super::backpressure::halfway_to;
@@ -28,6 +28,7 @@ use crate::raft::proposer::{Permit, ProposeOptions};
 use crate::util::MutexGuard;
 use bytes::Bytes;
 use common::ctl::Wait;
+use common::early_reply::{Returns, WriteFacts};
 use common::edit::{Edit, Part};
 use common::fs::{Cred, FsError, InodeNo};
 use common::msg::{ChannelKind, FsOp, FsRep, RaftdToFused};
@@ -74,8 +75,6 @@ impl Client {
         }
         let opens = op.describe().pins && op.edit().created().is_some();
         let sync = matches!(op, FsOp::Write { sync: true, .. });
-        let appends = matches!(op, FsOp::Write { append: true, .. });
-        let waits = sync || (appends && !self.conf.async_append);
         let early = matches!(op, FsOp::Setattr { early: true, .. });
         let mut op = match self.to_log_op(request.cred, op) {
             Ok(op) => op,
@@ -85,11 +84,17 @@ impl Client {
         if self.is_under_lost_lock(&op) {
             return self.reply(id, 0, Err(FsError::Io));
         }
-        let waits =
-            waits || matches!(op, Op::Write { ino, .. } if self.mounts.long_queue(ino).is_some());
         let overwrites = self.mounts.overwrites(&op);
-        // The copy may fail for lack of space, and takes too long to queue many.
-        let waits = waits || (overwrites && self.mounts.needs_copy(&op, bulk.len()));
+        let write = WriteFacts {
+            sync,
+            append: matches!(op, Op::Write { at, .. } if at.is_end()),
+            async_append: self.conf.async_append,
+            on_bulk: request.channel == ChannelKind::Bulk,
+            overwrites,
+            needs_copy: overwrites && self.mounts.needs_copy(&op, bulk.len()),
+            long_queue: matches!(op, Op::Write { ino, .. } if self.mounts.long_queue(ino).is_some()),
+            ..WriteFacts::default()
+        };
         let has_minfree = || matches!(minfree::get(&self.mounts.view()), Ok(Some(_)));
         let request = MutationRequest {
             id,
@@ -98,31 +103,30 @@ impl Client {
             channel: request.channel,
             deadline,
             opens,
-            sync,
+            write,
             early,
-            overwrites,
             is_unprivileged: request.cred.uid != 0 && has_minfree(),
             was_postponed: false,
         };
         let Some(released) = self.begin_local_change(&request) else {
-            return self.mutate_now(request, waits);
+            return self.mutate_now(request);
         };
         // dfsctl sends more without waiting, and so does a fused that repeats an `early` request.
         // Otherwise this thread must stay free to read the confirmations of recalls.
         if self.is_dfsctl() || early && request.channel == ChannelKind::Bulk {
             wait(released);
-            return self.mutate_now(request, waits);
+            return self.mutate_now(request);
         }
         let client = self.clone();
         spawn(async move {
             released.await;
-            block_in_place(|| client.mutate_now(request, waits));
+            block_in_place(|| client.mutate_now(request));
         });
     }
 
     /// Proposes a mutation, after recalling the conflicting delegations of other nodes.  With
     /// `ahead yes`, `try_speculate` may acknowledge and propose it instead.
-    fn mutate_now(self: &Arc<Self>, mut request: MutationRequest, waits: bool) {
+    fn mutate_now(self: &Arc<Self>, mut request: MutationRequest) {
         let (id, early) = (request.id, request.early);
         if self.try_speculate(&request) {
             return;
@@ -135,12 +139,12 @@ impl Client {
             false => self.mounts.ahead.conflicts(&request.op),
         };
         if conflicts.is_empty() && !self.needs_copy_steps(&request.op) {
-            return self.mutate_ordered(request, waits);
+            return self.mutate_ordered(request);
         }
         let client = self.clone();
         let work = async move {
             match client.prepare(&mut request, &conflicts).await {
-                Ok(()) => block_in_place(|| client.mutate_ordered(request, waits)),
+                Ok(()) => block_in_place(|| client.mutate_ordered(request)),
                 Err(e) => client.reply(id, 0, Err(e)),
             }
         };
@@ -162,21 +166,21 @@ impl Client {
 
     /// Proposes a mutation, or appends it to this mount's backlog if too many are in flight.  Those
     /// from the bulk socket (large writes) keep their order; others overtake the backlog unless
-    /// they depend on it.  fused waits for `Accepted` after a large write, one that `overwrites`,
-    /// or any while space is low; with `waits` that is not sent, and the caller waits until the
-    /// write is applied.
-    fn mutate_ordered(self: &Arc<Self>, request: MutationRequest, waits: bool) {
+    /// they depend on it.
+    fn mutate_ordered(self: &Arc<Self>, request: MutationRequest) {
         let (op, channel) = (&request.op, request.channel);
-        let waits =
-            waits || matches!(op, Op::Write { ino, .. } if self.mounts.is_low_on_space(*ino));
-        let expects_accepted =
-            channel == ChannelKind::Bulk || request.overwrites || self.mounts.is_any_low();
+        let facts = WriteFacts {
+            own_space_low: matches!(op, Op::Write { ino, .. } if self.mounts.is_low_on_space(*ino)),
+            any_space_low: self.mounts.is_any_low(),
+            ..request.write
+        };
+        let returns = facts.returns();
         let ordered = channel == ChannelKind::Bulk || self.must_keep_order(op);
-        let (pending, mut accepted) = self.track_pending(&request, expects_accepted && !waits);
+        let (pending, mut accepted) = self.track_pending(&request, returns == Returns::WhenQueued);
         let len = request.bulk.len();
         let mut mutation = Mutation {
             request,
-            awaited: waits || pending.is_none(),
+            awaited: returns == Returns::WhenApplied || pending.is_none(),
             pending,
             accepted: None,
         };
@@ -393,7 +397,7 @@ impl Client {
         let read_index = self.mounts.read_barrier.clone();
         let released = read_index.await_holders(request.op.clone());
         match timeout_at(request.deadline, released).await {
-            Ok(()) => block_in_place(|| self.mutate_now(request, true)),
+            Ok(()) => block_in_place(|| self.mutate_now(request)),
             Err(_) => self.reply(request.id, 0, Err(FsError::TimedOut)),
         }
     }

@@ -41,6 +41,7 @@ use crate::raftd::{RaftdChannel, SMALL_PAYLOAD_MAX};
 use crate::state::handle::{Report, Rollback, Unapplied};
 use crate::state::CacheMode;
 use crate::util::lock;
+use common::early_reply::{Returns, WriteFacts};
 use common::fs::{Cred, Fh, FsError, InodeNo, KillPriv, FILE_MAX, IO_MAX};
 use common::log_warnx;
 use common::msg::{FsOp, FsRep, FusedToRaftd};
@@ -268,9 +269,7 @@ impl Ops {
 
     /// Sends a write to raftd, and records it as pending.  It uses the control channel if the inode
     /// has writes pending there, or if it is small and would not overtake a timed-out (`late`)
-    /// write on the bulk channel.  On the control channel it is acknowledged at once, unless it is
-    /// synchronous, appends without `async append`, may need a copy for a snapshot, or space is low
-    /// or the backlog full.
+    /// write on the bulk channel.  `WriteFacts::returns` decides whether it is acknowledged at once.
     fn send_write(
         &self,
         mut state: Locked,
@@ -294,14 +293,17 @@ impl Ops {
             write.data.len() <= SMALL_PAYLOAD_MAX,
         );
         let on_control = follows || (is_small && !late);
-        // An overwrite may need a copy for a snapshot, and so fail for lack of space.
-        let may_copy = state.data.has_snapshots && !append && offset < state.kernel_size(ino);
-        let ack_early = on_control
-            && !sync
-            && (!append || self.mount.async_append)
-            && !state.data.low_space
-            && !may_copy
-            && state.data.control_bytes <= UNAPPLIED_MAX;
+        let facts = WriteFacts {
+            sync,
+            append,
+            async_append: self.mount.async_append,
+            on_bulk: !on_control,
+            overwrites: state.data.has_snapshots && !append && offset < state.kernel_size(ino),
+            any_space_low: state.data.low_space,
+            control_full: state.data.control_bytes > UNAPPLIED_MAX,
+            ..WriteFacts::default()
+        };
+        let ack_early = facts.returns() == Returns::AtOnce;
         let may_cork = append && ack_early && follows && is_small && !late;
         if may_cork && self.extend_corked(&mut state, fh, &op, write.data) {
             drop(state);

@@ -26,10 +26,11 @@ use crate::mount::Client;
 use crate::raft::proposer::{Done, Permit, Speculative};
 use crate::session::delegation::LossPath;
 use crate::util::{Mutex, MutexGuard};
+use common::early_reply::{Returns, WriteFacts};
 use common::edit::Edit;
 use common::fs::{FsError, InodeNo, ReqId, Time};
 use common::log_warnx;
-use common::msg::{ChannelKind, RaftdToFused};
+use common::msg::RaftdToFused;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -77,7 +78,7 @@ impl MutationRequest {
     fn needs_commit(&self) -> bool {
         match &self.op {
             Op::Rename { how, .. } => matches!(how, RenameHow::Whiteout { .. }),
-            op => self.sync || op.is_long() || matches!(op.edit(), Edit::CreateUnnamed(_)),
+            op => self.write.sync || op.is_long() || matches!(op.edit(), Edit::CreateUnnamed(_)),
         }
     }
 }
@@ -227,11 +228,11 @@ impl Client {
         }
         // Only now: another mount may read at once, and must find the write to wait for.
         self.invalidate_other_mounts(&effects.changes, index);
-        // fused itself acknowledges a small write, unless it appends, `overwrites` or space is low.
-        let is_awaited = request.channel == ChannelKind::Bulk
-            || request.overwrites
-            || matches!(&cmd.op, Op::Write { at, .. } if at.is_end())
-            || self.mounts.is_any_low();
+        let facts = WriteFacts {
+            any_space_low: self.mounts.is_any_low(),
+            predicted: true,
+            ..request.write
+        };
         let dirs = Vec::from_iter(edit.dirs());
         let speculative = Speculative {
             number: *order,
@@ -249,7 +250,7 @@ impl Client {
         proposer.propose_speculative(speculative, (cmd, delegation.since), client, permit, done);
         if written.is_none() {
             self.reply_change(id, index, self.to_reply(outcome, request.opens), &dirs);
-        } else if is_awaited {
+        } else if facts.returns() == Returns::WhenQueued {
             self.push(&RaftdToFused::Accepted { id, attr: None });
         }
         true
