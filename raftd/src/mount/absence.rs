@@ -48,9 +48,10 @@ impl Mounts {
         loop {
             self.absence.must_report.notified().await;
             self.wait_session().await;
-            let op = match self.all().iter().any(|client| client.conf.dirty) {
-                true => Op::AlwaysPresent,
-                false => Op::Present,
+            let op = if self.all().iter().any(|client| client.conf.dirty) {
+                Op::AlwaysPresent
+            } else {
+                Op::Present
             };
             let _ = self.proposer.commit(op, NO_DEADLINE).await;
         }
@@ -67,7 +68,8 @@ impl Mounts {
 
     /// Returns those `orphans` of log index `index` that are unused here, and never opens them.
     pub fn give_up_orphans(&self, index: u64, mut orphans: Vec<InodeNo>) -> Vec<InodeNo> {
-        let (clients, applied) = (self.all(), *self.applied.borrow());
+        let clients = self.all();
+        let applied = *self.applied.borrow();
         // A `dirty` mount goes on opening the files of its stale state.
         if !self.knows_open_files() || clients.iter().any(|client| client.conf.dirty) {
             return Vec::new();

@@ -83,7 +83,8 @@ impl Mounts {
             while all.peek().is_some() && self.can_propose_atime() {
                 let inodes: Vec<_> = all.by_ref().take(ACCESS_MAX).collect();
                 let permit = self.proposer.acquire(0).await;
-                let (op, done) = (Op::UpdateAtime { inodes }, Box::new(|_, _| {}));
+                let op = Op::UpdateAtime { inodes };
+                let done = Box::new(|_, _| {});
                 let options = ProposeOptions::batched(ACCESS_TIMEOUT);
                 self.proposer
                     .propose(op, Bytes::new(), options, permit, done);

@@ -55,16 +55,15 @@ impl Client {
         is_gate: bool,
         deadline: Instant,
     ) {
-        let (names, access) = (
-            self.to_inode_set(is_gate.then_some(ino)),
-            self.to_inode_set([ino]),
-        );
+        let names = self.to_inode_set(is_gate.then_some(ino));
+        let access = self.to_inode_set([ino]);
         let scope = CacheScope { names, access };
         if scope.access.is_all() || !self.lease().covers(&scope, self.applied()) {
             // Without a lease, no recall has taken back the permissions of the files behind a gate.
-            let inodes = match is_gate && self.lease().end() <= now() {
-                true => InodeSet::all(),
-                false => scope.access,
+            let inodes = if is_gate && self.lease().end() <= now() {
+                InodeSet::all()
+            } else {
+                scope.access
             };
             let barrier = self.pass_barrier(id, &inodes, deadline);
             if let Err(e) = self.unless_quorum_lost(barrier).await {
@@ -114,10 +113,12 @@ impl Client {
             self.wait_pending(id, ino, deadline).await?;
         }
         let order = self.order_lock();
-        let (applied, seen) = (self.applied(), self.read_point());
+        let applied = self.applied();
+        let seen = self.read_point();
         let found = self.lookup(parent, name);
         let is_covered = |attr: &Attr| {
-            let (names, access) = (self.to_inode_set([parent]), self.to_inode_set([attr.ino]));
+            let names = self.to_inode_set([parent]);
+            let access = self.to_inode_set([attr.ino]);
             self.lease().covers(&CacheScope { names, access }, applied)
         };
         if !has_barrier && !matches!(&found, Ok(FsRep::Entry { attr, .. }) if is_covered(attr)) {

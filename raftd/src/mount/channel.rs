@@ -89,9 +89,10 @@ impl Channel {
     pub fn send(&self, msg: &RaftdToFused, fd: Option<OwnedFd>, bulk: bytes::Bytes) {
         let mut writer = self.writer.lock();
         self.invalidated.lock().clear();
-        let composed = match bulk.is_empty() {
-            true => writer.compose(msg, 0, fd, &[]),
-            false => writer.compose_owned(msg, 0, fd, bulk),
+        let composed = if bulk.is_empty() {
+            writer.compose(msg, 0, fd, &[])
+        } else {
+            writer.compose_owned(msg, 0, fd, bulk)
         };
         if let Err(e) = composed {
             log_warnx!("fused: {e}");
@@ -254,7 +255,8 @@ mod tests {
 
         /// Invalidates INO, and returns what fused receives.
         fn invalidate(&mut self, index: u64) -> Vec<u64> {
-            let (ino, data) = (INO, None);
+            let ino = INO;
+            let data = None;
             let msg = RaftdToFused::InvalInode { ino, data, index };
             self.channel.queue_invalidation(Cached::Inode(ino), &msg);
             self.channel.flush();

@@ -78,7 +78,9 @@ impl Client {
             while let Some(imsg) = reader.get()? {
                 if let Some(first_new) = first_new.filter(|_| self.starts_batch(&imsg.msg)) {
                     let batch = self.announce_batch(imsg, reader, first_new)?;
-                    (batch.into_iter()).for_each(|imsg| self.dispatch(imsg, channel));
+                    for imsg in batch {
+                        self.dispatch(imsg, channel);
+                    }
                     continue;
                 }
                 let may_be_delayed = matches!(
@@ -188,9 +190,10 @@ impl Client {
     /// Maps a set of global inode numbers to the mount's.
     pub(super) fn to_local_set(&self, mut inodes: InodeSet) -> InodeSet {
         let local_root = InodeSet::of([InodeNo::ROOT]);
-        match self.root().is_none_or(|root| inodes.contains(root)) {
-            true => inodes.add(&local_root),
-            false => inodes.subtract(&local_root),
+        if self.root().is_none_or(|root| inodes.contains(root)) {
+            inodes.add(&local_root);
+        } else {
+            inodes.subtract(&local_root);
         }
         inodes
     }
@@ -280,9 +283,10 @@ impl Client {
             _ => None,
         };
         let getattr = |dir: &InodeNo| self.getattr_global(*dir).ok();
-        let dirs = match result.is_ok() && !self.conf.strict && !self.is_dfsctl() {
-            true => dirs.iter().filter_map(getattr).collect(),
-            false => Vec::new(),
+        let dirs = if result.is_ok() && !self.conf.strict && !self.is_dfsctl() {
+            dirs.iter().filter_map(getattr).collect()
+        } else {
+            Vec::new()
         };
         let mut gates = self.gates.lock();
         let cache = dir.map(|dir| self.cache_grant(&mut gates, dir, &result, index));

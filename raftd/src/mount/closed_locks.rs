@@ -70,9 +70,10 @@ impl Mounts {
         let mounts = self.clone();
         let or_retry = move |index, result| match result {
             Err(FsError::WouldBlock) => drop(spawn(async move {
-                match mounts.is_locked(caller.mount, ino, &request).await {
-                    true => done(index, result),
-                    false => mounts.locks.lock(caller, ino, request, wait, done).await,
+                if mounts.is_locked(caller.mount, ino, &request).await {
+                    done(index, result)
+                } else {
+                    mounts.locks.lock(caller, ino, request, wait, done).await
                 }
             })),
             _ => done(index, result),
@@ -131,7 +132,8 @@ impl Mounts {
         let Some(ino) = client.to_local_ino(ino) else {
             return;
         };
-        let (queries, (tx, answered)) = (&self.unlock_queries, oneshot::channel());
+        let queries = &self.unlock_queries;
+        let (tx, answered) = oneshot::channel();
         let number = queries.last.fetch_add(1, Ordering::Relaxed);
         queries.waiting.lock().insert(number, tx);
         client.push(&RaftdToFused::AwaitUnlocks { ino, number });

@@ -113,7 +113,8 @@ impl Client {
         ino: InodeNo,
         bytes: Range<u64>,
     ) -> FsResult<()> {
-        let (id, meta) = (request.id, self.mounts.store.meta());
+        let id = request.id;
+        let meta = self.mounts.store.meta();
         for _ in 0..PASSES_MAX {
             if !self.needs_copy_steps(&request.op) {
                 return Ok(());
@@ -126,17 +127,21 @@ impl Client {
                 self.step(op, self.propose_options(request)).await.1?;
                 self.wait_for_disk(id, ino, halfway_to(request.deadline))
                     .await;
-                (start, request.deadline) = (end, Instant::now() + self.conf.timeout);
-                self.push(&match self.is_dfsctl() {
-                    true => RaftdToFused::Accepted { id, attr: None },
-                    false => RaftdToFused::Progress { id },
-                });
+                start = end;
+                request.deadline = Instant::now() + self.conf.timeout;
+                let progress = if self.is_dfsctl() {
+                    RaftdToFused::Accepted { id, attr: None }
+                } else {
+                    RaftdToFused::Progress { id }
+                };
+                self.push(&progress);
             }
         }
-        match self.needs_copy_steps(&request.op) {
+        if self.needs_copy_steps(&request.op) {
             // All copies in one entry would fill the file's queue.
-            true => Err(FsError::Busy),
-            false => Ok(()),
+            Err(FsError::Busy)
+        } else {
+            Ok(())
         }
     }
 }

@@ -109,7 +109,8 @@ impl Client {
 
     /// Whether `msg` needs `announce_batch`.
     pub(super) fn starts_batch(&self, msg: &FusedToRaftd) -> bool {
-        let (scope, read_index) = (changed_inodes(msg), &self.mounts.read_barrier);
+        let scope = changed_inodes(msg);
+        let read_index = &self.mounts.read_barrier;
         !scope.is_empty() && read_index.is_left_to_leader(&Op::any_change_to(scope))
     }
 
@@ -121,7 +122,8 @@ impl Client {
         reader: &mut Reader,
         first_new: u64,
     ) -> Result<Vec<Imsg<FusedToRaftd>>, ImsgError> {
-        let (mut scope, mut bytes) = (changed_inodes(&first.msg), first.frame.len());
+        let mut scope = changed_inodes(&first.msg);
+        let mut bytes = first.frame.len();
         let mut batch = vec![first];
         while batch.len() < BATCH_REQUESTS && bytes < BATCH_BYTES && scope.ranges() < BATCH_RANGES {
             if let Some(imsg) = reader.get()? {
@@ -135,7 +137,8 @@ impl Client {
             }
         }
         // An import sets the mode of each new file.  Its next batches then need no announcement.
-        let (next, mut new) = (self.next_ino(), InodeSet::default());
+        let next = self.next_ino();
+        let mut new = InodeSet::default();
         let count = next.saturating_sub(first_new).min(NEW_MAX);
         new.insert(next - count..next.saturating_add(count));
         if scope.intersects(&new) {

@@ -36,7 +36,8 @@ pub(super) struct UsedDirs(Mutex<Vec<(InodeNo, Instant)>>);
 
 impl UsedDirs {
     pub fn note(&self, dir: InodeNo) {
-        let (mut dirs, now) = (self.0.lock(), Instant::now());
+        let mut dirs = self.0.lock();
+        let now = Instant::now();
         dirs.retain(|(ino, until)| *ino != dir && now < *until);
         if dirs.len() < SLOTS {
             dirs.push((dir, now + USED_FOR));

@@ -35,7 +35,8 @@ impl Client {
 
     fn dir_path(&self, dir: InodeNo) -> FsResult {
         let meta = self.mounts.store.meta();
-        let (root, dir) = (self.to_global_ino(InodeNo::ROOT)?, self.to_global_ino(dir)?);
+        let root = self.to_global_ino(InodeNo::ROOT)?;
+        let dir = self.to_global_ino(dir)?;
         if inode::getattr(&meta.read(), dir).map_err(fs_error)?.nlink == 0 {
             return Err(FsError::NotFound);
         }

@@ -182,7 +182,8 @@ impl Client {
     ) {
         let client = self.clone();
         run_or_spawn(async move {
-            let (index, mut bulk) = (client.applied(), Bytes::new());
+            let index = client.applied();
+            let mut bulk = Bytes::new();
             let answer = client
                 .read_paused(id, &op, cause, deadline, &mut bulk)
                 .await;
@@ -202,7 +203,8 @@ impl Client {
     ) -> FsResult {
         let damage = &self.mounts.store.damage;
         loop {
-            let (repaired, mut applied) = (damage.repaired.notified(), self.mounts.applied.clone());
+            let repaired = damage.repaired.notified();
+            let mut applied = self.mounts.applied.clone();
             applied.mark_unchanged();
             let paused = match cause {
                 NoData::Failed(e) => return Err(e),

@@ -104,7 +104,8 @@ impl Client {
             }
             self.known.lock().add(ino);
         }
-        let (parent, name) = (ino, b".".to_vec());
+        let parent = ino;
+        let name = b".".to_vec();
         self.serve_read(id, FsOp::Lookup { parent, name }, deadline);
     }
 
@@ -124,7 +125,8 @@ impl Client {
             InodeSet::all()
         };
         self.pass_barrier(id, &scope, end).await?;
-        let (attr, root) = (self.handle_attr(ino)?, self.to_global_ino(InodeNo::ROOT)?);
+        let attr = self.handle_attr(ino)?;
+        let root = self.to_global_ino(InodeNo::ROOT)?;
         let is_inside = if root == InodeNo::ROOT {
             true
         } else if attr.is_dir() {
@@ -152,7 +154,8 @@ impl Client {
     }
 
     fn search_subtree(&self, root: InodeNo) -> FsResult<Search> {
-        let (index, mut found) = (self.applied(), HashMap::new());
+        let index = self.applied();
+        let mut found = HashMap::new();
         let mut todo = vec![(root, dirent::DOTDOT)];
         while let Some((dir, after)) = todo.pop() {
             let listed = dirent::readdir(&self.mounts.view(), dir, after, SEARCH_STEP, false);

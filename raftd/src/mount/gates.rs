@@ -118,7 +118,8 @@ impl Client {
     pub(super) fn end_gates(&self) {
         let mut gates = self.gates.lock();
         gates.close_all();
-        (gates.notifier, gates.has_ended) = (None, true);
+        gates.notifier = None;
+        gates.has_ended = true;
         let ttls_end = gates.short_ttls_end;
         drop(gates);
         self.gates.changed.notify_one();
@@ -171,7 +172,8 @@ impl Client {
 
     /// Returns the time until the next check; None if all gates are closed.
     fn check_gates(&self) -> Option<Duration> {
-        let (mut gates, now) = (self.gates.lock(), now());
+        let mut gates = self.gates.lock();
+        let now = now();
         let left = self.lease().end().saturating_sub(now);
         if left <= GATE_MARGIN || now >= gates.idle_at {
             gates.close_all();
@@ -216,7 +218,8 @@ impl Holder for Client {
         LEASE_RECALLS.add(1);
         let [names, access] =
             [&scope.names, &scope.access].map(|set| self.to_local_set(set.clone()).into_ranges());
-        let ((sender, confirmed), mut gates) = (watch::channel(false), self.gates.lock());
+        let (sender, confirmed) = watch::channel(false);
+        let mut gates = self.gates.lock();
         gates.last_recall += 1;
         let number = gates.last_recall;
         gates.unconfirmed.insert(number, sender);

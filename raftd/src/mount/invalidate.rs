@@ -113,14 +113,14 @@ impl Mounts {
         let mut quorum = self.quorum.clone();
         while quorum.changed().await.is_ok() {
             let now = *quorum.borrow_and_update();
-            match now {
-                true => log_info!("quorum"),
+            if now {
+                log_info!("quorum");
+            } else if self.store.identity().node == NO_NODE_ID {
                 // Expected until dfsctl init or join.
-                false if self.store.identity().node == NO_NODE_ID => {}
-                false if self.is_stalled() => {
-                    log_warnx!("no quorum: committed entries are not applied: check the disk")
-                }
-                false => log_warnx!("no quorum"),
+            } else if self.is_stalled() {
+                log_warnx!("no quorum: committed entries are not applied: check the disk");
+            } else {
+                log_warnx!("no quorum");
             }
             for client in self.kernels() {
                 if client.conf.dirty && !now {
@@ -157,9 +157,10 @@ impl Client {
     fn log_age(&self) {
         let point = self.conf.point.display();
         let staleness = &self.mounts.dirty.staleness;
-        let shows = match staleness.is_within(self.conf.maxage) {
-            true => "serving local state",
-            false => "maxage exceeded: refusing reads",
+        let shows = if staleness.is_within(self.conf.maxage) {
+            "serving local state"
+        } else {
+            "maxage exceeded: refusing reads"
         };
         match staleness.get() {
             Some(age) => log_warnx!("mount {point}: {shows}, {} s old", age.as_secs()),
@@ -182,9 +183,10 @@ impl Client {
                     let data = *data;
                     let msg = RaftdToFused::InvalInode { ino, data, index };
                     // The data of an open file can be read from a cache without any request.
-                    match self.has_open(*global) {
-                        true => self.control.queue(&msg),
-                        false => self.control.queue_invalidation(Cached::Inode(ino), &msg),
+                    if self.has_open(*global) {
+                        self.control.queue(&msg);
+                    } else {
+                        self.control.queue_invalidation(Cached::Inode(ino), &msg);
                     }
                 }
             }
@@ -204,11 +206,11 @@ impl Client {
                         lost,
                         index,
                     };
-                    match is_cached {
-                        true => self.control.queue(&msg),
-                        false => self
-                            .control
-                            .queue_invalidation(Cached::Listing(parent), &msg),
+                    if is_cached {
+                        self.control.queue(&msg);
+                    } else {
+                        self.control
+                            .queue_invalidation(Cached::Listing(parent), &msg);
                     }
                 }
             }
@@ -218,7 +220,8 @@ impl Client {
                 wanted,
             } if mount == self.locker && self.mounts.proposer.session() == Some(session) => {
                 if let Some(ino) = self.to_local_ino(ino) {
-                    (self.control).queue(&RaftdToFused::RecallGuard { ino, wanted });
+                    self.control
+                        .queue(&RaftdToFused::RecallGuard { ino, wanted });
                 }
             }
             Change::Spilled { ino } => self.owe_backing(*ino),

@@ -43,7 +43,8 @@ impl Mounts {
     /// Counts for the time of the query.  A subject may have a row for each mount.  The caller must
     /// not cancel this.
     pub async fn measure_load(&self, query: Query) -> Report {
-        let (window, clients) = (self.meter.open(query), self.kernels());
+        let window = self.meter.open(query);
+        let clients = self.kernels();
         let own = async move {
             sleep(query.length()).await;
             Some(window?.close())

@@ -100,7 +100,8 @@ impl Client {
         op: FsOp,
         deadline: Instant,
     ) {
-        let (client, locks) = (self.clone(), &self.mounts.locks);
+        let client = self.clone();
+        let locks = &self.mounts.locks;
         let served = async {
             match op {
                 FsOp::Lock {
@@ -186,9 +187,10 @@ impl Client {
             self.await_abandoned(&clients).await;
         }
         // The mount's next connection repeats the request, and may have locked again since.
-        match self.is_finished() {
-            true => Err(FsError::Io),
-            false => Ok(turn),
+        if self.is_finished() {
+            Err(FsError::Io)
+        } else {
+            Ok(turn)
         }
     }
 
@@ -222,9 +224,10 @@ impl Client {
             range: LockRange::EXEC,
             kind: LockKind::Exclusive,
         };
-        match self.mounts.is_locked(self.locker, ino, &request).await {
-            true => Err(FsError::Busy),
-            false => Ok(()),
+        if self.mounts.is_locked(self.locker, ino, &request).await {
+            Err(FsError::Busy)
+        } else {
+            Ok(())
         }
     }
 

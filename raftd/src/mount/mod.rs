@@ -387,7 +387,8 @@ impl Mounts {
         [control, bulk]: [Arc<Channel>; 2],
         peer: Peer,
     ) -> Arc<Client> {
-        let (id, resumption) = (conf.id, Resumption::default());
+        let id = conf.id;
+        let resumption = Resumption::default();
         let (key, slot, ready) = match peer {
             Peer::Fused(key) => (Some(key), None, resumption.ready.subscribe()),
             Peer::Dfsctl(slot) => (None, Some(slot), self.recovered.clone()),

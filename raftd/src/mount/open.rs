@@ -76,12 +76,14 @@ impl Client {
             let parent = self.to_global_ino(parent).ok()?;
             Some(lookup(&self.mounts.view(), parent, name).ok()?.ino)
         };
-        let (mut scope, expected) = (self.to_inode_set([parent]), named());
+        let mut scope = self.to_inode_set([parent]);
+        let expected = named();
         scope.add(&InodeSet::of(expected));
         self.pass_barrier(id, &scope, deadline).await?;
-        match named().is_none_or(|ino| scope.contains(ino)) {
-            true => Ok(()),
-            false => self.pass_barrier(id, &InodeSet::all(), deadline).await,
+        if named().is_none_or(|ino| scope.contains(ino)) {
+            Ok(())
+        } else {
+            self.pass_barrier(id, &InodeSet::all(), deadline).await
         }
     }
 
@@ -187,8 +189,10 @@ impl Client {
     fn reply_opened(&self, id: ReqId, index: u64, attr: Attr) {
         self.confirm(attr.ino);
         let (fd, rest) = self.open_backing(&attr).unzip();
-        let (ino, has_fd) = (attr.ino, fd.is_some());
-        let (attr, (file, sums)) = (self.to_local_attr(attr), rest.unwrap_or_default());
+        let ino = attr.ino;
+        let has_fd = fd.is_some();
+        let attr = self.to_local_attr(attr);
+        let (file, sums) = rest.unwrap_or_default();
         let reply = self.reply_msg(
             id,
             index,
@@ -220,12 +224,12 @@ impl Client {
     /// Counts the handles that an earlier connection has opened.
     pub(super) fn restore_open(&self, ino: InodeNo, count: u32) {
         if count > 0 {
-            let (mut open, confirmed) = (self.open.lock(), true);
+            let mut open = self.open.lock();
             open.entry(ino).or_insert_with(|| {
                 self.handles.fetch_add(count.into(), Ordering::Relaxed);
                 OpenCount {
                     count,
-                    confirmed,
+                    confirmed: true,
                     lacks_backing: false,
                 }
             });

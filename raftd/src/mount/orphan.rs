@@ -110,7 +110,8 @@ impl Mounts {
     /// Proposes one batch of releases.  If a dfsctl has died during its transaction, the batch may
     /// include a staged file that has a name by now.  That needs another release when it loses it.
     fn propose_release(self: &Arc<Self>, inodes: Vec<InodeNo>, permit: Permit) {
-        let (mounts, mut linked) = (self.clone(), inodes.clone());
+        let mounts = self.clone();
+        let mut linked = inodes.clone();
         let done = Box::new(move |_, _| {
             let meta = mounts.store.meta().read();
             linked.retain(|ino| inode::getattr(&meta, *ino).is_ok_and(|attr| attr.nlink > 0));
@@ -132,7 +133,8 @@ impl Mounts {
         while evicted.wait_for(|&evicted| evicted).await.is_ok() {
             let permit = self.proposer.acquire(0).await;
             let options = ProposeOptions::awaited(RELEASE_TIMEOUT);
-            let (mounts, reinstated) = (self.clone(), Arc::new(Notify::new()));
+            let mounts = self.clone();
+            let reinstated = Arc::new(Notify::new());
             let notify = reinstated.clone();
             // Clear the flag in log order, because a later entry may evict the session again.
             let done = Box::new(move |_, _| {

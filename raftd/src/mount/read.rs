@@ -77,10 +77,12 @@ pub(super) fn seek_with(
             SearchResult::Found(block) => block.saturating_mul(BLOCK).max(offset),
             SearchResult::Paused(_) | SearchResult::NotFound => u64::MAX,
         };
-        return match hole {
-            true => Ok(at.min(size)),
-            false if at >= size => Err(FsError::NoOffset),
-            false => Ok(at),
+        return if hole {
+            Ok(at.min(size))
+        } else if at >= size {
+            Err(FsError::NoOffset)
+        } else {
+            Ok(at)
         };
     }
 }
@@ -261,8 +263,11 @@ impl Client {
             b"." => self.handle_attr(parent)?,
             _ => lookup(&self.mounts.view(), parent, name)?,
         };
-        let (attr, created) = (self.to_local_attr(attr), false);
-        Ok(FsRep::Entry { attr, created })
+        let attr = self.to_local_attr(attr);
+        Ok(FsRep::Entry {
+            attr,
+            created: false,
+        })
     }
 
     /// Resolves the path components `names` from `dir` on, stopping at a symbolic link.  On a

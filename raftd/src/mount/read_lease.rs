@@ -42,7 +42,8 @@ impl Client {
         except.add(&InodeSet::of(mounts.pending_inodes()));
         let except = self.to_local_set(except);
         if except.ranges() <= RANGES_MAX {
-            let (until, except) = (share.until, except.into_ranges());
+            let until = share.until;
+            let except = except.into_ranges();
             let lease = RaftdToFused::ReadLease { until, except };
             self.control.send(&lease, Some(share.pipe), Bytes::new());
         }

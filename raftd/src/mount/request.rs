@@ -128,7 +128,8 @@ impl Client {
     }
 
     async fn route_after_recovery(self: Arc<Self>, request: Request, deadline: Instant) {
-        let (mut ready, mut prospect) = (self.ready.clone(), self.mounts.prospect.subscribe());
+        let mut ready = self.ready.clone();
+        let mut prospect = self.mounts.prospect.subscribe();
         let mut finished = self.finished.subscribe();
         let is_ready = tokio::select! {
             got = timeout_at(deadline, ready.wait_for(|&r| r)) => got.is_ok_and(|r| r.is_ok()),
@@ -145,16 +146,18 @@ impl Client {
     /// Unlike other requests, statfs fails as soon as recovery is not in sight.  The parent causes
     /// it during dfsctl restart, and fused cannot hand over while it is unanswered.
     async fn statfs_after_recovery(self: Arc<Self>, request: Request, deadline: Instant) {
-        let (mut ready, mut quorum) = (self.ready.clone(), self.mounts.quorum.clone());
+        let mut ready = self.ready.clone();
+        let mut quorum = self.mounts.quorum.clone();
         let mut finished = self.finished.subscribe();
         tokio::select! {
             _ = timeout_at(deadline, ready.wait_for(|&is| is)) => (),
             _ = quorum.wait_for(|&has| !has) => (),
             _ = finished.wait_for(|&is| is) => (),
         }
-        match self.is_ready() {
-            true => self.route(request, deadline),
-            false => self.reply(request.id, 0, Err(FsError::NoQuorum)),
+        if self.is_ready() {
+            self.route(request, deadline);
+        } else {
+            self.reply(request.id, 0, Err(FsError::NoQuorum));
         }
     }
 
@@ -179,7 +182,10 @@ impl Client {
             FsOp::DirPath { ino } => self.serve_dir_path(id, ino),
             FsOp::GetattrLeased { ino } | FsOp::GetattrGate { ino } => {
                 let is_gate = matches!(request.op, FsOp::GetattrGate { .. });
-                run_or_spawn((self.clone()).serve_getattr_leased(id, ino, is_gate, deadline));
+                run_or_spawn(
+                    self.clone()
+                        .serve_getattr_leased(id, ino, is_gate, deadline),
+                );
             }
             FsOp::LookupLeased { parent, name } => {
                 run_or_spawn(self.clone().serve_lookup_leased(id, parent, name, deadline));

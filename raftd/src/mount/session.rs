@@ -79,7 +79,8 @@ impl Mounts {
 
     /// Ends the commands whose locks the start of a new session would release.
     async fn end_commands(&self) {
-        let (node, lease) = (self.read_barrier.peers().me.node, self.locks.lease.length());
+        let node = self.read_barrier.peers().me.node;
+        let lease = self.locks.lease.length();
         let find = || -> MetaResult<_> {
             let meta = self.store.meta().read();
             for (id, old) in session::sessions(&meta)? {

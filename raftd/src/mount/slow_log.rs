@@ -95,9 +95,13 @@ impl SlowLog {
 
     fn add(&self, request: CtlRequest, state: &str) {
         self.lines.lock().add(Instant::now(), || {
-            let (mount, operation, ino) = (request.mount, request.operation, request.ino);
+            let mount = request.mount;
+            let operation = request.operation;
+            let ino = request.ino;
             let uid = request.uid.map(|uid| format!(", uid {uid}"));
-            let (uid, millis, wait) = (uid.unwrap_or_default(), request.millis, request.wait);
+            let uid = uid.unwrap_or_default();
+            let millis = request.millis;
+            let wait = request.wait;
             let what = format!("{operation}, inode {ino}{uid}");
             format!("mount {mount}: slow request: {what}: {state} {millis} ms for {wait}")
         });
@@ -117,7 +121,8 @@ mod tests {
 
     #[test]
     fn ten_lines_a_minute_and_then_a_count() {
-        let (mut lines, start) = (Lines::default(), Instant::now());
+        let mut lines = Lines::default();
+        let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         (0..25).for_each(|n| lines.add(at(n), || n.to_string()));
         assert_eq!(lines.take(at(59)).concat(), "0123456789");

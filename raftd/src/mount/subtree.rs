@@ -154,7 +154,8 @@ impl Client {
         if is_subtree(&self.conf) {
             if last.replace(root) != Some(root) {
                 // The only trace of a switch by a new mount, as after a stop and start of dfsd.
-                let (point, subtree) = (self.conf.point.display(), self.conf.subtree.display());
+                let point = self.conf.point.display();
+                let subtree = self.conf.subtree.display();
                 let ino = root.ino;
                 log_info!("mount {point}: shows the directory now at {subtree}, inode {ino}");
             }
@@ -164,18 +165,22 @@ impl Client {
     }
 
     fn subtree_alarm(&self) -> Option<(String, String)> {
-        let (conf, last) = (&self.conf, *self.last_root.lock());
+        let conf = &self.conf;
+        let last = *self.last_root.lock();
         let view = self.mounts.store.meta().read();
-        let (root, at_path) = (shown(&view, conf, last), named(&view, conf));
+        let root = shown(&view, conf, last);
+        let at_path = named(&view, conf);
         drop(view);
-        let (point, subtree) = (conf.point.to_string_lossy(), conf.subtree.display());
+        let point = conf.point.to_string_lossy();
+        let subtree = conf.subtree.display();
         let reconfigure = "change the subtree in dfsd.conf and run dfsctl reload on that node";
         let (text, remedy) = match (root, at_path) {
             // Damaged metadata has its own alarm.
             (Err(OpError::Meta(_)), _) | (_, Err(OpError::Meta(_))) => return None,
             (Ok(root), Ok(at_path)) if root == at_path => return None,
             (Ok(root), Ok(_)) => {
-                let (now, word) = (self.path_of(root), shell_word(&point));
+                let now = self.path_of(root);
+                let word = shell_word(&point);
                 (
                     format!("shows {now}, but {subtree} is now another directory"),
                     format!(

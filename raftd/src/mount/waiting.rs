@@ -177,7 +177,8 @@ impl Client {
 
     /// Runs `work`, and records it as the step of request `id` if it has to wait.
     pub(super) async fn in_step<F: Future>(&self, id: ReqId, step: Wait, work: F) -> F::Output {
-        let (mut work, mut step) = (pin!(work), Some(step));
+        let mut work = pin!(work);
+        let mut step = Some(step);
         poll_fn(|cx| {
             let polled = work.as_mut().poll(cx);
             if let Some(step) = step.take_if(|_| polled.is_pending()) {
@@ -213,7 +214,8 @@ impl Client {
             entries.push_back(known.and_then(|at| ended.remove(at)).unwrap_or_else(|| {
                 let mut entry = Entry::new(id, ("read", read.ino), Wait::Disk);
                 let began = entry.since.checked_sub(DISK_READ_INTERVAL);
-                (entry.uid, entry.since) = (Some(read.uid), began.unwrap_or(entry.since));
+                entry.uid = Some(read.uid);
+                entry.since = began.unwrap_or(entry.since);
                 entry
             }));
         }
@@ -258,7 +260,8 @@ impl Mounts {
 
     /// Reads no metadata, so that a stalled apply or disk cannot block it.
     fn causes(&self) -> Causes {
-        let (applied, flushed) = (*self.applied.borrow(), *self.store.log().flushed().borrow());
+        let applied = *self.applied.borrow();
+        let flushed = *self.store.log().flushed().borrow();
         let is_behind = self.read_barrier.committed() > applied;
         let general = match self.read_barrier.leader() {
             _ if self.is_stalled() => Some(Wait::Disk),
@@ -284,7 +287,9 @@ impl Mounts {
 
     /// The oldest unanswered requests of all mounts, oldest first, and the number omitted.
     pub fn show_requests(&self) -> (Vec<CtlRequest>, u64) {
-        let (clients, causes, mut all) = (self.all(), self.causes(), Vec::new());
+        let clients = self.all();
+        let causes = self.causes();
+        let mut all = Vec::new();
         for client in &clients {
             client.unanswered.for_each(|e| all.push((client, *e)));
         }

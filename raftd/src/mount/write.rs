@@ -66,7 +66,9 @@ pub(super) struct Mutation {
 impl Client {
     /// Serves a mutation, once no other mount caches what it makes wrong.
     pub(super) fn mutate(self: &Arc<Self>, request: Request, deadline: Instant) {
-        let (id, op, bulk) = (request.id, request.op, request.bulk);
+        let id = request.id;
+        let op = request.op;
+        let bulk = request.bulk;
         if self.conf.read_only {
             return self.reply(id, 0, Err(FsError::ReadOnly));
         }
@@ -127,16 +129,18 @@ impl Client {
     /// Proposes a mutation, after recalling the conflicting delegations of other nodes.  With
     /// `ahead yes`, `try_speculate` may acknowledge and propose it instead.
     fn mutate_now(self: &Arc<Self>, mut request: MutationRequest) {
-        let (id, early) = (request.id, request.early);
+        let id = request.id;
+        let early = request.early;
         if self.try_speculate(&request) {
             return;
         }
         // If the log rejected it for a conflict, it would block every later mutation of this node.
         // Writes and `early` setattrs must not be reordered by waiting here, and open(2) has
         // already recalled their file's delegation.
-        let conflicts = match early || matches!(request.op, Op::Write { .. }) {
-            true => Conflicts::default(),
-            false => self.mounts.ahead.conflicts(&request.op),
+        let conflicts = if early || matches!(request.op, Op::Write { .. }) {
+            Conflicts::default()
+        } else {
+            self.mounts.ahead.conflicts(&request.op)
         };
         if conflicts.is_empty() && !self.needs_copy_steps(&request.op) {
             return self.mutate_ordered(request);
@@ -149,9 +153,10 @@ impl Client {
             }
         };
         // A kernel sends nothing that depends on an unacknowledged mutation, but dfsctl does.
-        match self.is_dfsctl() {
-            true => wait(work),
-            false => drop(spawn(work)),
+        if self.is_dfsctl() {
+            wait(work);
+        } else {
+            drop(spawn(work));
         }
     }
 
@@ -168,7 +173,8 @@ impl Client {
     /// from the bulk socket (large writes) keep their order; others overtake the backlog unless
     /// they depend on it.
     fn mutate_ordered(self: &Arc<Self>, request: MutationRequest) {
-        let (op, channel) = (&request.op, request.channel);
+        let op = &request.op;
+        let channel = request.channel;
         let facts = WriteFacts {
             own_space_low: matches!(op, Op::Write { ino, .. } if self.mounts.is_low_on_space(*ino)),
             any_space_low: self.mounts.is_any_low(),
@@ -185,9 +191,10 @@ impl Client {
             accepted: None,
         };
         let mut backlog = self.backlog.lock();
-        let permit = match backlog.is_empty() || !ordered {
-            true => self.mounts.proposer.try_acquire(len),
-            false => None,
+        let permit = if backlog.is_empty() || !ordered {
+            self.mounts.proposer.try_acquire(len)
+        } else {
+            None
         };
         match permit {
             Some(permit) => self.propose_mutation(mutation, permit),
@@ -300,7 +307,8 @@ impl Client {
         request: &MutationRequest,
         accepts: bool,
     ) -> (Option<InodeNo>, Option<RaftdToFused>) {
-        let (id, len) = (request.id, request.bulk.len() as u64);
+        let id = request.id;
+        let len = request.bulk.len() as u64;
         match &request.op {
             Op::Write { ino, at, .. } => {
                 self.mounts.add_pending(*ino, |attr| match at {
@@ -324,7 +332,8 @@ impl Client {
     /// as candidates for a write delegation.
     fn propose_mutation(self: &Arc<Self>, mutation: Mutation, permit: Permit) {
         let client = self.clone();
-        let (request, awaited) = (mutation.request, mutation.awaited);
+        let request = mutation.request;
+        let awaited = mutation.awaited;
         let options = self.propose_options(&request);
         // Only a caller that waits for the result sends no dependent request meanwhile.
         let is_pipelined = self.is_dfsctl() && !matches!(request.op, Op::Transaction(_));
@@ -332,10 +341,13 @@ impl Client {
             && mutation.pending.is_none()
             && self.mounts.read_barrier.may_postpone(&request.op);
         let retry = is_postponable.then(|| request.clone());
-        let (id, op) = (request.id, request.op);
+        let id = request.id;
+        let op = request.op;
         self.set_step(id, Wait::Commit);
-        let (rest, edit) = (Remainder::of(&op), op.edit());
-        let (dirs, file) = (Vec::from_iter(edit.dirs()), edit.written_file());
+        let rest = Remainder::of(&op);
+        let edit = op.edit();
+        let dirs = Vec::from_iter(edit.dirs());
+        let file = edit.written_file();
         let awaits_mounts = matches!(op, Op::Transaction(_) | Op::Nop);
         let creates = edit.created().filter(|_| self.conf.ahead);
         let creates = creates.map(|(dir, name)| (dir, name.to_vec()));
@@ -427,9 +439,12 @@ impl Client {
         debug_assert!(!self.conf.read_only);
         let proposer = &self.mounts.proposer;
         // The mount's next connection may be repeating this request.
-        let check = |op: &Op| match self.is_finished() {
-            true => Err(FsError::Io),
-            false => self.mounts.check_publishes(op),
+        let check = |op: &Op| {
+            if self.is_finished() {
+                Err(FsError::Io)
+            } else {
+                self.mounts.check_publishes(op)
+            }
         };
         proposer.propose_checked(op, bulk, options, permit, Box::new(done), check);
     }
@@ -462,9 +477,10 @@ impl Client {
     /// Converts a request to a log operation, with global inode numbers.  `owner` is the file owner
     /// that the kernel's permission check assumed; apply checks again if that has changed.
     fn to_log_op(&self, cred: Cred, op: FsOp) -> FsResult<Op> {
-        let check = match KERNEL_CHECKS {
-            true => PermCheck::Kernel,
-            false => PermCheck::Apply(cred),
+        let check = if KERNEL_CHECKS {
+            PermCheck::Kernel
+        } else {
+            PermCheck::Apply(cred)
         };
         let check_for = |by: Option<u32>| match (check, by) {
             (PermCheck::Kernel, Some(owner)) => PermCheck::Owner {
@@ -582,9 +598,10 @@ impl Client {
                 ..
             } => Op::Write {
                 ino: self.to_global_ino(ino)?,
-                at: match append {
-                    true => WriteAt::EndAt(offset),
-                    false => WriteAt::Offset(offset),
+                at: if append {
+                    WriteAt::EndAt(offset)
+                } else {
+                    WriteAt::Offset(offset)
                 },
                 kill_priv,
             },

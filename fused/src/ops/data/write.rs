@@ -140,7 +140,8 @@ impl State {
 impl Ops {
     /// Adds the flags that OpenBSD omits to a WRITE of thread `pid`.  Does nothing on Linux.
     pub fn recognize_append(&self, pid: u32, write: &mut WriteIn<'_>) {
-        let (FilePos { ino, offset, .. }, len) = (write.at, write.data.len());
+        let FilePos { ino, offset, .. } = write.at;
+        let len = write.data.len();
         match lock(&self.state).data.appends.place(ino, pid, offset, len) {
             Placement::AtOffset => (),
             Placement::AtEnd => write.flags |= libc::O_APPEND,
@@ -203,7 +204,8 @@ impl Ops {
         }
         let missing = state.missing_guard(ino, write.mapped);
         if awaits_lease || missing.is_some() {
-            let (data, rest) = (write.data.to_vec(), WriteIn { data: &[], ..write });
+            let data = write.data.to_vec();
+            let rest = WriteIn { data: &[], ..write };
             let then = move |ops: &Ops, waited: Result<(), Errno>| {
                 let write = WriteIn {
                     data: &data,
@@ -232,11 +234,13 @@ impl Ops {
             kill_priv: write.kill_priv,
             sync: state.is_sync(&write) || outdates_pages,
         };
-        let (len, is_o_direct) = (write.data.len(), write.flags & O_DIRECT != 0);
-        let failed = match write.mapped {
+        let len = write.data.len();
+        let is_o_direct = write.flags & O_DIRECT != 0;
+        let failed = if write.mapped {
             // Writeback uses an arbitrary writable handle, whose errors are not its own.
-            true => state.is_under_lost_lock(ino).then(|| FsError::Io.into()),
-            false => state.handles.write_error(fh, offset, len, is_o_direct),
+            state.is_under_lost_lock(ino).then(|| FsError::Io.into())
+        } else {
+            state.handles.write_error(fh, offset, len, is_o_direct)
         };
         let error = failed.as_ref().map(|report| report.error);
         if let Some(e) = error.or_else(|| state.local_refusal(&self.mount, &op)) {
@@ -288,10 +292,8 @@ impl Ops {
         let direct = !write.mapped && state.handles.get(fh).is_some_and(|h| h.direct);
         let late = state.inflight.has_late(ino);
         let active = state.inodes.activate(ino);
-        let (follows, is_small) = (
-            active.control_writes > 0,
-            write.data.len() <= SMALL_PAYLOAD_MAX,
-        );
+        let follows = active.control_writes > 0;
+        let is_small = write.data.len() <= SMALL_PAYLOAD_MAX;
         let on_control = follows || (is_small && !late);
         let facts = WriteFacts {
             sync,
@@ -328,11 +330,13 @@ impl Ops {
         let (_, end) = pending.inode_and_end();
         let then = Completion::Write(Box::new(pending));
         let id = self.register(&mut state, deadline, &op, then);
-        let range = match append {
+        let range = if !append {
+            offset..end
+        } else if self.mount.async_append {
             // After a remote truncation, it lands below the offset that the kernel expects.
-            true if self.mount.async_append => 0..u64::MAX,
-            true => offset..u64::MAX,
-            false => offset..end,
+            0..u64::MAX
+        } else {
+            offset..u64::MAX
         };
         let inode = state.inodes.get_or_new(ino);
         inode.begin_mutation(id, range, true);
@@ -349,9 +353,10 @@ impl Ops {
             state.data.last_corked = Some(id);
         }
         drop(state);
-        let channel = match on_control {
-            true => &self.control,
-            false => &self.bulk,
+        let channel = if on_control {
+            &self.control
+        } else {
+            &self.bulk
         };
         if !is_corked {
             channel.send_with(&request, write.data);
@@ -383,9 +388,10 @@ impl Ops {
     /// The channel for a mutation of `ino`.  A write that has timed out may still be queued on the
     /// bulk channel, and later mutations must not overtake it.
     pub(in crate::ops) fn channel_for(&self, state: &State, ino: InodeNo) -> &RaftdChannel {
-        match state.inflight.has_late(ino) {
-            true => &self.bulk,
-            false => &self.control,
+        if state.inflight.has_late(ino) {
+            &self.bulk
+        } else {
+            &self.control
         }
     }
 
@@ -462,10 +468,11 @@ impl Ops {
             return reply(Err(Errno::EIO));
         }
         let len = write.len;
-        match stale_pages && write.direct {
+        if stale_pages && write.direct {
+            self.after_inode_notified(ino, response.ticket, move |_, _| reply(Ok(len)));
+        } else {
             // A buffered write locks its pages until the reply, so it cannot await invalidation.
-            false => reply(Ok(len)),
-            true => self.after_inode_notified(ino, response.ticket, move |_, _| reply(Ok(len))),
+            reply(Ok(len));
         }
     }
 

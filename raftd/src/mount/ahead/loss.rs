@@ -218,12 +218,14 @@ impl Client {
     /// For fsync(2) of `ino`: fails with EIO if an acknowledged change to this inode, or any made
     /// through this mount, could not be committed.  Each loss is reported once.
     pub(super) fn take_loss(&self, id: ReqId, ino: InodeNo) -> Result<(), FsError> {
-        let (proposer, request) = (&self.mounts.proposer, self.request_key(id));
+        let proposer = &self.mounts.proposer;
+        let request = self.request_key(id);
         let of_mount = request.is_some_and(|request| proposer.report_loss(request));
         let of_inode = self.mounts.ahead.losses.lock().unsynced.remove(&ino);
-        match of_mount || of_inode {
-            true => Err(FsError::Io),
-            false => Ok(()),
+        if of_mount || of_inode {
+            Err(FsError::Io)
+        } else {
+            Ok(())
         }
     }
 }

@@ -64,7 +64,8 @@ fn is_same(outcome: &Outcome, predicted: &Outcome) -> bool {
         if let Ok(Reply::Attr(attr) | Reply::Entry { attr, .. } | Reply::Written { attr, .. }) =
             &mut outcome
         {
-            (attr.atime, attr.blocks) = (Time::default(), 0);
+            attr.atime = Time::default();
+            attr.blocks = 0;
         }
         outcome
     };
@@ -201,7 +202,8 @@ impl Client {
     ) -> bool {
         debug_assert!(self.conf.ahead && !request.needs_commit());
         let (cmd, outcome, effects) = self.speculate(request, delegation, *order);
-        let (id, index) = (request.id, self.applied() + 1);
+        let id = request.id;
+        let index = self.applied() + 1;
         match &outcome {
             // Only the log can decide these.  The inode numbers may have run out.
             Err(FsError::NoSpace) => {
@@ -268,9 +270,10 @@ impl Client {
             origin: None,
             time: self.mounts.proposer.leader_time(),
             op: request.op.clone(),
-            payload: match request.bulk.is_empty() {
-                true => Payload::none(),
-                false => Payload::new(request.bulk.clone()),
+            payload: if request.bulk.is_empty() {
+                Payload::none()
+            } else {
+                Payload::new(request.bulk.clone())
             },
         };
         let mut tx = self.mounts.store.meta().speculate(order + 1);

@@ -60,9 +60,12 @@ impl Client {
         let reply = match *op {
             FsOp::Lookup { parent, ref name } => entry(self.lookup_shown(parent, name)?),
             FsOp::Walk { dir, ref names } => {
-                let step = |at: Attr, name: &Vec<u8>| match at.is_symlink() {
-                    true => Ok(at),
-                    false => self.lookup_shown(at.ino, name),
+                let step = |at: Attr, name: &Vec<u8>| {
+                    if at.is_symlink() {
+                        Ok(at)
+                    } else {
+                        self.lookup_shown(at.ino, name)
+                    }
                 };
                 FsRep::Attr(names.iter().try_fold(self.getattr_shown(dir)?, step)?)
             }
@@ -70,12 +73,12 @@ impl Client {
             FsOp::Open {
                 ino, write: false, ..
             } => {
-                let (attr, sums) = (self.getattr_shown(ino)?, Vec::new());
+                let attr = self.getattr_shown(ino)?;
                 self.opened(ino);
                 FsRep::Opened {
                     file: attr.ino,
                     attr,
-                    sums,
+                    sums: Vec::new(),
                 }
             }
             FsOp::Readdir {
@@ -129,7 +132,8 @@ impl Client {
 
     /// The snapshots in the top directory, oldest first, each with its inode.
     fn shown_snapshots(&self) -> FsResult<Vec<(Snapshot, InodeNo)>> {
-        let (v, mut shown) = (self.mounts.store.meta().read(), Vec::new());
+        let v = self.mounts.store.meta().read();
+        let mut shown = Vec::new();
         let all = snapshot::list(&v).map_err(read_error)?;
         for snapshot in all.into_iter().filter(is_shown) {
             let ino = match self.snapshot_root(&v, &snapshot) {
@@ -235,7 +239,8 @@ impl Client {
 
     /// Sends a snapshot mount the cache invalidation for a change at log index `index`.
     pub(in crate::mount) fn push_snapshot_change(&self, change: &Change, index: u64) {
-        let (ino, data) = (TOP, None);
+        let ino = TOP;
+        let data = None;
         match change {
             Change::Snapshot {
                 is_dropped: true, ..

@@ -68,8 +68,10 @@ impl<S: Source> Reader<'_, S> {
 
     /// A page that lacks only the data in backing files.
     fn list_records(&self, tree: &Tree, after: &[u8], with_data: bool) -> OpResult<TreePage> {
-        let (mut page, mut damaged) = (TreePage::default(), Vec::new());
-        let (mut bytes, mut last) = (0, None);
+        let mut page = TreePage::default();
+        let mut damaged = Vec::new();
+        let mut bytes = 0;
+        let mut last = None;
         for (examined, item) in tree.names(self.ino, after)?.enumerate() {
             let (name, ino) = match item {
                 Ok(found) => found,

@@ -52,7 +52,8 @@ pub type Answer = Result<(FsRep, Bytes), ReadError>;
 
 /// Answers a read-only request about an inode of a snapshot, or with slot 0 of the live tree.
 pub fn answer(source: &impl Source, op: &FsOp) -> Answer {
-    let (of, mut bulk) = (|ino| Reader::new(source, ino), Bytes::new());
+    let of = |ino| Reader::new(source, ino);
+    let mut bulk = Bytes::new();
     let reply = match *op {
         FsOp::Lookup { parent, ref name } => entry(of(parent).lookup(name)?),
         FsOp::Walk { dir, ref names } => FsRep::Attr(of(dir).walk(names)?),
@@ -106,9 +107,10 @@ impl Source for WithPause<'_> {
     }
 
     fn read_verified(&self, ino: InodeNo, offset: u64, len: usize) -> io::Result<Option<Vec<u8>>> {
-        match ino == self.1 {
-            true => self.0.mounts.store.read_verified(ino, offset, len),
-            false => self.0.read_verified(ino, offset, len),
+        if ino == self.1 {
+            self.0.mounts.store.read_verified(ino, offset, len)
+        } else {
+            self.0.read_verified(ino, offset, len)
         }
     }
 
@@ -131,9 +133,10 @@ impl Source for Client {
             ));
         }
         let store = &self.mounts.store;
-        match store.queues().has_jobs(ino) {
-            true => Ok(None),
-            false => off_runtime(|| store.read_verified(ino, offset, len)),
+        if store.queues().has_jobs(ino) {
+            Ok(None)
+        } else {
+            off_runtime(|| store.read_verified(ino, offset, len))
         }
     }
 
@@ -195,7 +198,8 @@ impl Client {
     /// Waits until this node has caught up after its start, and if `needs_barrier` for a read
     /// barrier.  Without a quorum, or on a `dirty` mount, it only has to replay its log.
     async fn wait_readable(&self, id: ReqId, needs_barrier: bool, until: Instant) -> FsResult<()> {
-        let (mounts, barrier) = (&self.mounts, &self.mounts.read_barrier);
+        let mounts = &self.mounts;
+        let barrier = &self.mounts.read_barrier;
         if mounts.store.is_witness() {
             return Err(FsError::Unsupported);
         }
@@ -235,9 +239,10 @@ impl Client {
         op: &FsOp,
         until: Instant,
     ) -> FsResult<(FsRep, Bytes)> {
-        let mut result = match self.is_dfsctl() {
-            true => answer(self, op),
-            false => self.browse(op),
+        let mut result = if self.is_dfsctl() {
+            answer(self, op)
+        } else {
+            self.browse(op)
         };
         let store = &self.mounts.store;
         while let Err(ReadError::Unverified { file, .. }) = result {
@@ -248,10 +253,10 @@ impl Client {
                 break;
             };
             if file != paused.file {
-                match Instant::now() < until {
-                    true => continue,
-                    false => return Err(FsError::TimedOut),
+                if Instant::now() < until {
+                    continue;
                 }
+                return Err(FsError::TimedOut);
             }
             store.damage.report((file, extent));
             drop(paused);

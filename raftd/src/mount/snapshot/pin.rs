@@ -51,8 +51,11 @@ impl Client {
         let snapshot = match which {
             OpenSnapshot::Existing(name) => {
                 let snapshot = self.find_snapshot(&name)?;
-                let (id, client, pin) = (snapshot.id, self.id.0, true);
-                let op = Op::PinSnapshot { id, client, pin };
+                let op = Op::PinSnapshot {
+                    id: snapshot.id,
+                    client: self.id.0,
+                    pin: true,
+                };
                 self.while_quorum(self.commit_pin(op, deadline)).await?;
                 snapshot
             }

@@ -217,7 +217,8 @@ impl<'s, S: Source> Reader<'s, S> {
     pub fn read(&self, offset: u64, len: u64) -> Result<Vec<u8>, ReadError> {
         let inode = self.with_tree(|tree| tree.inode(self.ino))?;
         let end = offset.saturating_add(len.min(IO_MAX as u64));
-        let (mut at, end) = (offset.min(inode.size()), end.min(inode.size()));
+        let mut at = offset.min(inode.size());
+        let end = end.min(inode.size());
         match inode.contents {
             Contents::Inline(bytes) => {
                 return Ok(bytes.get(at as usize..end as usize).unwrap_or(&[]).to_vec());
@@ -227,12 +228,14 @@ impl<'s, S: Source> Reader<'s, S> {
         }
         let mut bytes = Vec::new();
         while at < end {
-            let (extent, skip) = (at / EXTENT_BYTES, at % EXTENT_BYTES);
+            let extent = at / EXTENT_BYTES;
+            let skip = at % EXTENT_BYTES;
             let len = (end - at).min(EXTENT_BYTES - skip);
             let mut part = self.read_extent(extent, skip, len)?;
-            match bytes.is_empty() {
-                true => bytes = part,
-                false => bytes.append(&mut part),
+            if bytes.is_empty() {
+                bytes = part;
+            } else {
+                bytes.append(&mut part);
             }
             at += len;
         }

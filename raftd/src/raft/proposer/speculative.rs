@@ -73,7 +73,8 @@ impl Proposer {
             Err(e) => fatalx!("speculative operation: {e}"),
         };
         let mut options = ProposeOptions::batched(NO_DEADLINE);
-        (options.client, options.request) = (Some(client), request);
+        options.client = Some(client);
+        options.request = request;
         self.queue(op, cmd.payload, options, permit, done, Some(speculative));
     }
 
@@ -100,7 +101,8 @@ impl Proposer {
     /// The inodes that the pending speculative operations refer to by number, and the directories
     /// in which they make their changes.
     pub fn speculative_targets(&self, _order: &MutexGuard<'_, u64>) -> (InodeSet, Vec<InodeNo>) {
-        let (mut inodes, mut dirs) = (InodeSet::default(), Vec::new());
+        let mut inodes = InodeSet::default();
+        let mut dirs = Vec::new();
         for p in &self.window.lock().pending {
             if let Some(speculative) = p.speculative {
                 dirs.push(speculative.dir);
@@ -119,7 +121,8 @@ impl Proposer {
         _order: &MutexGuard<'_, u64>,
         depends: impl Fn(&Op) -> bool,
     ) -> Vec<Done> {
-        let (mut window, mut taken) = (self.window.lock(), Vec::new());
+        let mut window = self.window.lock();
+        let mut taken = Vec::new();
         for p in &mut window.pending {
             if p.speculative.take().is_none() && !(p.op.is_mutation() && depends(&p.op)) {
                 continue;
@@ -141,9 +144,10 @@ impl Proposer {
         let now = later(stamp, at.elapsed());
         // A new leader may have another time, and a clock may be set back.
         let was_set_back = now.sec + SET_BACK < window.last_time.sec;
-        window.last_time = match was_set_back {
-            true => now,
-            false => now.max(later(window.last_time, Duration::from_nanos(1))),
+        window.last_time = if was_set_back {
+            now
+        } else {
+            now.max(later(window.last_time, Duration::from_nanos(1)))
         };
         window.last_time
     }

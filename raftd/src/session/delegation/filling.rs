@@ -88,9 +88,10 @@ impl Filling {
     /// tracked.  To bound memory, it is relative to `dir` once the path of `dir` reaches PATH_MAX.
     pub fn loss_path_in(&self, dir: InodeNo, name: &[u8]) -> Option<LossPath> {
         let LossPath { base, path, .. } = &self.entries.get(&dir)?.loss_path;
-        let (base, path) = match path.len() < PATH_MAX {
-            true => (*base, path.as_slice()),
-            false => (dir, [].as_slice()),
+        let (base, path) = if path.len() < PATH_MAX {
+            (*base, path.as_slice())
+        } else {
+            (dir, [].as_slice())
         };
         Some(LossPath {
             base,

@@ -346,10 +346,12 @@ impl Delegations {
         self.stopping.store(true, Ordering::SeqCst);
         let has_delegation = !matches!(*self.own.lock(), OwnState::None);
         self.release();
-        let limit = match self.proposer.has_speculative() {
-            true => STOP_MAX,
-            false if has_delegation => RECALL_TIMEOUT,
-            false => return,
+        let limit = if self.proposer.has_speculative() {
+            STOP_MAX
+        } else if has_delegation {
+            RECALL_TIMEOUT
+        } else {
+            return;
         };
         let _ = self.proposer.flush(Instant::now() + limit).await;
     }

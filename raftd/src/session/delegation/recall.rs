@@ -131,9 +131,10 @@ impl Delegations {
     /// but not yet committed, under write delegations.  Call it after a read barrier.  A read of
     /// particular inodes ends their delegations; one of all inodes only has the changes committed.
     pub async fn recall_others(&self, scope: &InodeSet, deadline: Instant) -> Result<(), FsError> {
-        let kind = match scope.is_all() {
-            true => RecallKind::Flush,
-            false => RecallKind::Return,
+        let kind = if scope.is_all() {
+            RecallKind::Flush
+        } else {
+            RecallKind::Return
         };
         let mut delegations = self.of_others().map_err(fs_error)?;
         delegations.retain(|(_, d)| d.scope.intersects(scope));
@@ -160,7 +161,8 @@ impl Delegations {
         deadline: Instant,
     ) -> Result<(), FsError> {
         let recall = |(node, delegation)| async move {
-            let (_awaited, began) = (self.recalls.await_holder(node), Instant::now());
+            let _awaited = self.recalls.await_holder(node);
+            let began = Instant::now();
             let recalled = self.recall(node, delegation, kind, deadline).await;
             RECALL.record(began.elapsed());
             recalled
