@@ -79,12 +79,13 @@ const SINCE: u16 = 19;
 /// The round trip must exceed a flush by this much, or the gain is not worth two more messages.
 const GAIN_MIN: Duration = Duration::from_millis(1);
 /// Reads wait for the commit of an offer, so none is made behind more uncommitted bytes than this.
-/// The slowest supported link carries them in a fifth of a second.
+/// The slowest supported link carries them in a quarter of a second.
 const BACKLOG_MAX: usize = 256 << 10;
 /// An early commit is abandoned after this time.
 const ATTEMPT_MAX: Duration = Duration::from_secs(2);
-/// A read index waits this long for the commit of an offer, and is then requested again.
-pub const COMMIT_TIMEOUT: Duration = Duration::from_millis(400);
+/// A read index waits this long for the commit of an offer, and is then requested again.  That is
+/// enough for BACKLOG_MAX and the longest supported round trip.
+pub const COMMIT_TIMEOUT: Duration = Duration::from_millis(450);
 
 /// Whether the round trip to `peer` exceeds a flush of this node's log.
 fn is_distant(peers: &Peers, peer: NodeId) -> bool {
