@@ -20,7 +20,7 @@ RUN =	python3 ./run
 RUN_IN_MEMORY =	TMPFS=$${TMPFS:-yes} $(RUN)
 
 # The checks that need no build, and all others that the script "checks" runs.
-STATIC =	lint fmt advice debian index kernel-locks man semantics walls
+STATIC =	lint fmt advice debian index kernel-locks man semantics style walls
 BUILDING =	clippy install before openbsd arm64-check fuzz packages-cargo packages-deb packages-upgrade
 
 LIST =	sh cluster/list
