@@ -81,6 +81,8 @@ fn gain_min() -> u64 {
     Tunable::MapGrowthBytes.or(GAIN_MIN)
 }
 
+/// Whether the database file has enough free pages to be worth a compaction.  With `write_map` the
+/// new file is preallocated in steps, so less space is gained.
 fn is_mostly_empty(space: MapSpace, write_map: bool) -> bool {
     let after = if write_map {
         (2 * space.used()).next_multiple_of(Tunable::MapGrowthBytes.or(GROWTH_STEP) as u64)
@@ -180,6 +182,8 @@ impl Meta {
         self.is_freeing.load(Ordering::SeqCst)
     }
 
+    /// Runs `free`, which removes a database file, with `is_freeing` set.  A measurement of the
+    /// disk then knows that the free space is about to rise.
     fn freeing<T>(&self, free: impl FnOnce() -> T) -> T {
         self.is_freeing.store(true, Ordering::SeqCst);
         let result = free();
@@ -187,6 +191,8 @@ impl Meta {
         result
     }
 
+    /// Copies the next batch of records to the smaller database, and installs that once it is
+    /// complete.  The rest of the copy must fit in half of the `available` bytes of the disk.
     fn compaction_step(
         &self,
         state: &mut Compaction,
@@ -246,7 +252,8 @@ impl Meta {
         Ok(())
     }
 
-    /// Repeats a checkpoint's changes in the part of the database that is already copied.
+    /// Repeats a checkpoint's changes in the part of the database that is already copied.  After an
+    /// error the copy is discarded, and the next compaction step reports the error.
     pub(super) fn update_copy(&self, state: &mut Compaction, changes: &Records) {
         let Some(PartialCopy {
             meta,
@@ -261,6 +268,8 @@ impl Meta {
         }
     }
 
+    /// Abandons the compaction in progress, if any, and removes its unfinished copy of the
+    /// database.
     pub(super) fn discard_copy(&self, state: &mut Compaction) {
         if let Some(copy) = state.copy.take() {
             drop(copy);

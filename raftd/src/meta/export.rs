@@ -53,7 +53,8 @@ struct Export {
 }
 
 impl Export {
-    /// Whether a peer is reading the export.  The scrub can be preempted, and runs again later.
+    /// Whether a peer is still reading the export, so that no other may replace it.  The scrub's
+    /// own export may be replaced, because the scrub runs again later.
     fn is_needed(&self) -> bool {
         self.id != SCRUB_EXPORT && !self.is_expired()
     }
@@ -80,6 +81,7 @@ impl Exporter {
         self.0.lock().is_some()
     }
 
+    /// Whether a peer is reading an export, which must then not be replaced or compacted away.
     pub fn is_needed(&self) -> bool {
         self.0.lock().as_ref().is_some_and(Export::is_needed)
     }
@@ -92,7 +94,8 @@ impl Exporter {
         self.0.lock().take_if(|export| export.is_expired());
     }
 
-    /// Implements `Meta::begin_export`.  The caller holds the store's lock shared.
+    /// Opens export `id`: a fixed view of all records, for a peer or the scrub.  Returns false if a
+    /// peer is still reading the previous one.  The caller holds the store's lock shared.
     pub fn begin(&self, lmdb: Arc<Lmdb>, layers: &Layers, id: u64) -> MetaResult<bool> {
         let mut export = self.0.lock();
         if export.as_ref().is_some_and(Export::is_needed) {
@@ -112,7 +115,9 @@ impl Exporter {
         Ok(true)
     }
 
-    /// Implements `Meta::read_export`.  Omits node-local records, except for `EXPORTED_LOCAL`.
+    /// Passes the records of export `id` from key `from` on to `take`, until that returns false.
+    /// Omits node-local records, except for `EXPORTED_LOCAL`.  The export ends after its last
+    /// record.  Returns false if it had already ended.
     pub fn read(
         &self,
         id: u64,
@@ -135,6 +140,7 @@ impl Exporter {
         let mut changes = export.changes.range(Key::new(first)..).peekable();
         for record in lmdb.db.range(&export.txn, &bounds)? {
             let (key, stored) = record.map_err(|e| lmdb.damaged(from, Some(e)))?;
+            // Merge in the in-memory changes up to this key.  A change of the key itself hides it.
             let mut is_hidden = false;
             while let Some((changed, value)) = changes.next_if(|(k, _)| k.as_slice() <= key) {
                 is_hidden = changed.as_slice() == key;

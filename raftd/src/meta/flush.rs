@@ -51,7 +51,8 @@ pub fn durably<T>(flush: &Flush, commit: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Like `durably`, for a `sync` that calls msync(2).  Fails if that has bypassed the wrapper.
+/// Runs `sync`, which calls msync(2), with `flush` after that call.  Fails if `flush` has not run:
+/// the linker has then not redirected msync(2) to `__wrap_msync`.
 pub fn verify_wrapper<E: From<io::Error>>(
     flush: &Flush,
     sync: impl FnOnce() -> Result<(), E>,

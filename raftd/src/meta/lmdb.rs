@@ -183,6 +183,7 @@ impl Lmdb {
         Ok(())
     }
 
+    /// Describes the first corrupt record that was found, and counts the others; None without any.
     pub fn alarm(&self) -> Option<String> {
         let damaged = self.damaged.lock();
         let first = damaged.first()?;
@@ -206,6 +207,7 @@ impl Lmdb {
         e
     }
 
+    /// Returns the value of `key` after verifying its checksums.  A corrupt record is an error.
     pub fn find<'t>(&self, txn: &'t RoTxn<'_>, key: &[u8]) -> MetaResult<Option<&'t [u8]>> {
         let Some(stored) = self.stored(txn, key)? else {
             return Ok(None);

@@ -33,14 +33,18 @@ pub(super) struct FairLock<T> {
 }
 
 impl<T> FairLock<T> {
+    /// Locks for reading, after any writer that is already waiting.
     pub fn shared(&self) -> RwLockReadGuard<'_, T> {
         if self.writers.load(Ordering::Relaxed) > 0 {
+            // A waiting writer holds the turnstile, so passing through it lets that writer go
+            // first.
             let turnstile = &self.turnstile;
             drop(acquire(|| turnstile.try_lock(), || turnstile.lock()));
         }
         acquire(|| self.inner.try_read(), || self.inner.read())
     }
 
+    /// Locks for writing.  While this waits, it holds the turnstile to keep new readers out.
     pub fn exclusive(&self) -> RwLockWriteGuard<'_, T> {
         let wait = || {
             self.writers.fetch_add(1, Ordering::Relaxed);

@@ -74,6 +74,8 @@ pub fn convert(dir: &Path, new_dir: &Path) -> MetaResult<bool> {
     convert_to(dir, &new_dir.join(FILE))
 }
 
+/// Copies the database in `dir` from format 1, which has no checksums, to the file `copy`.  Returns
+/// false if there is no database, or it is already converted.
 fn convert_to(dir: &Path, copy: &Path) -> MetaResult<bool> {
     let len = match fs::metadata(dir.join(FILE)) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => 0,

@@ -128,6 +128,7 @@ impl Meta {
         Meta::new(Lmdb::open_read_only(dir)?)
     }
 
+    /// Like `open`.  With `write_map`, LMDB writes through its memory map, as OpenBSD requires.
     fn open_as(dir: &Path, map_size: usize, write_map: bool) -> MetaResult<Meta> {
         let lmdb = Lmdb::open(&dir.join(lmdb::FILE), map_size, write_map)?;
         compact::remove_copies(dir);
@@ -268,6 +269,7 @@ impl Meta {
         self.layers.exclusive().speculative.forget(number);
     }
 
+    /// Measures the bytes that the records take on disk and in memory, and the room for more.
     pub fn space(&self) -> MetaResult<MapSpace> {
         let view = self.read();
         let layers = view.layers();
@@ -300,6 +302,7 @@ impl Meta {
         for record in tx.range(b"", b"")? {
             match record {
                 Ok((key, value)) => sum = sum.with(digest_of(key, Some(value))),
+                // A record with a wrong checksum is left out.  It has raised its own alarm.
                 Err(MetaError::Damaged { cause: None, .. }) => {}
                 Err(e) => return Err(e),
             }
@@ -338,8 +341,8 @@ impl Meta {
         true
     }
 
-    /// Moves the changes since `freeze` of the local records with this key prefix into the
-    /// checkpoint.
+    /// Adds to the running checkpoint the changes that were made since `freeze` to the records with
+    /// this key prefix.  Those must be node-local records, which the state digest does not cover.
     pub fn freeze_also(&self, prefix: &[u8]) {
         let layers = &mut *self.layers.exclusive();
         if let Some(frozen) = &mut layers.frozen {
@@ -348,7 +351,8 @@ impl Meta {
         }
     }
 
-    /// Undoes `freeze`, for a checkpoint that is abandoned.
+    /// Undoes `freeze` for a checkpoint that is abandoned: merges the frozen changes back into the
+    /// active overlay, so that the next checkpoint writes them.
     pub fn thaw(&self) {
         let mut layers = self.layers.exclusive();
         if let Some(mut all) = layers.frozen.take().map(Arc::unwrap_or_clone) {

@@ -34,6 +34,7 @@ pub(super) struct Overlay {
 }
 
 impl Overlay {
+    /// Stores a value or, with None, a tombstone that hides the key in the layers below.
     pub fn set(&mut self, key: &[u8], value: Option<Vec<u8>>) {
         self.bytes += value.as_ref().map_or(0, Vec::len);
         match self.map.insert(Key::new(key), value) {
@@ -74,6 +75,7 @@ pub(super) struct SpeculativeOverlay {
 }
 
 impl SpeculativeOverlay {
+    /// Stores the value, or with None the deletion, that uncommitted operation `number` predicts.
     pub fn set(&mut self, key: &[u8], value: Option<Vec<u8>>, number: u64) {
         debug_assert!(!is_local(key), "speculation writes only replicated records");
         let before = self.map.insert(Key::new(key), (value, number));
@@ -103,7 +105,8 @@ pub(super) struct Layers {
 }
 
 impl Layers {
-    /// The value for `DIGEST` as of the active overlay; None if that has no new entry.
+    /// Encodes the `DIGEST` record: the state digest, then the ID of the last applied entry.  None
+    /// if no entry was applied since the last `freeze`, or the digest is unknown.
     pub fn digest_record(&self) -> Option<Vec<u8>> {
         let applied = self.active.map.get(&Key::new(LAST_APPLIED))?.as_ref()?;
         Some([&self.sum?.0.to_be_bytes()[..], applied].concat())

@@ -137,6 +137,7 @@ struct PageNode<'a> {
 }
 
 impl PageNode<'_> {
+    /// Parses the LMDB node (one entry of a page) at offset `at`; None if it exceeds the page.
     fn at(page: &[u8], at: usize) -> Option<PageNode<'_>> {
         let key = int(page, at + 6, 2)?;
         let (key, rest) = page.get(at + NODE..)?.split_at_checked(key)?;

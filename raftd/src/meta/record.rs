@@ -60,6 +60,8 @@ pub(super) fn stored_digest(key: &[u8], stored: &[u8]) -> DigestSum {
     }
 }
 
+/// Whether `key` matches the checksum at the start of its `stored` value.  The value itself may
+/// still be corrupt.
 pub(super) fn is_key_intact(key: &[u8], stored: &[u8]) -> bool {
     stored.starts_with(&crc32c(key).to_be_bytes())
 }

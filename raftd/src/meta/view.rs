@@ -147,7 +147,8 @@ impl<'m> View<'m> {
         })
     }
 
-    /// The digest of `key` in the layers below the active overlay; None if it is absent there.
+    /// What the record `key` contributes to the state digest in the layers below the active overlay
+    /// (the frozen one and LMDB); None if it is absent there.
     fn digest_below(&self, key: &[u8]) -> MetaResult<Option<DigestSum>> {
         let frozen = self.layers().frozen.as_ref();
         if let Some(value) = frozen.and_then(|f| f.map.get(&Key::new(key))) {
@@ -157,6 +158,7 @@ impl<'m> View<'m> {
         Ok(stored.map(|stored| stored_digest(key, stored)))
     }
 
+    /// The state digest, a checksum of all replicated records; None if it is unknown.
     pub fn digest(&self) -> Option<DigestSum> {
         self.layers().sum
     }
@@ -310,7 +312,8 @@ impl<'m> WriteView<'m> {
         keys.iter().try_for_each(|key| self.delete(key))
     }
 
-    /// If this view writes predictions of an uncommitted operation: their overlay, and its number.
+    /// If this view holds the predicted changes of an uncommitted operation: the overlay that
+    /// receives them, and the operation's number.
     fn speculative(&mut self) -> Option<(&mut SpeculativeOverlay, u64)> {
         match (&mut self.view.guard, self.view.speculative_op) {
             (Guard::Exclusive(layers), Some(number)) => Some((&mut layers.speculative, number)),

@@ -66,6 +66,7 @@ impl Pages {
         !self.has_bad_sizes() && self.check_structure().is_some()
     }
 
+    /// Walks the free list and all trees of the latest commit.  None at the first inconsistency.
     fn check_structure(&self) -> Option<()> {
         let first = self.page(0)?;
         let second = self.page(1)?;
@@ -84,17 +85,20 @@ impl Pages {
 }
 
 impl Checker<'_> {
+    /// Marks a page as referenced.  None if it already was, or lies beyond the last page.
     fn claim(&mut self, number: usize) -> Option<()> {
         require(!std::mem::replace(self.is_claimed.get_mut(number)?, true))
     }
 
-    /// Claims and reads a page, which must have exactly these flags.
+    /// Marks page `number` as referenced, and reads it.  None if it was referenced before, or its
+    /// header lacks its own number or exactly these `flags`.
     fn load(&mut self, number: usize, flags: usize) -> Option<Vec<u8>> {
         self.claim(number)?;
         let page = self.pages.page(number)?;
         (int(&page, 0, W)? == number && int(&page, W + 2, 2)? == flags).then_some(page)
     }
 
+    /// Verifies a B-tree, given LMDB's `description` of it: its flags, depth and root page.
     fn tree(&mut self, tree: Tree, description: &[u8]) -> Option<()> {
         let flags = match tree {
             Tree::FreeList => INTEGER_KEYS,
@@ -108,6 +112,8 @@ impl Checker<'_> {
         }
     }
 
+    /// Verifies page `number` and all pages below it; `depth` is 1 for a leaf.  None if one is
+    /// malformed, or its nodes do not exactly fill their part of the page.
     fn subtree(&mut self, tree: Tree, number: usize, depth: usize) -> Option<()> {
         let page = self.load(number, if depth == 1 { LEAF } else { BRANCH })?;
         let offsets_end = int(&page, W + 4, 2)?;
@@ -127,6 +133,8 @@ impl Checker<'_> {
         require(used == page.len())
     }
 
+    /// Verifies what a leaf node refers to: a named database, overflow pages or a list of free
+    /// pages.
     fn record(&mut self, tree: Tree, node: &PageNode<'_>) -> Option<()> {
         match (tree, node.flags) {
             (Tree::Names, SUBTREE) => return self.tree(Tree::Records, node.rest.get(..node.size)?),
@@ -140,6 +148,7 @@ impl Checker<'_> {
         }
     }
 
+    /// Checks that the overflow pages of a large value can hold it, and marks them as referenced.
     fn overflow(&mut self, node: &PageNode<'_>) -> Option<()> {
         let first = int(node.rest, 0, W)?;
         let count = int(&self.load(first, OVERFLOW_PAGE)?, W + 4, 4)?;
@@ -147,6 +156,8 @@ impl Checker<'_> {
         (first + 1..first.checked_add(count)?).try_for_each(|number| self.claim(number))
     }
 
+    /// Verifies one record of LMDB's free list, which lists the pages that one commit has freed,
+    /// and marks those as referenced.  None if it is out of order, or a page is referenced twice.
     fn free_pages(&mut self, node: &PageNode<'_>) -> Option<()> {
         let freed_by = int(node.key, 0, W).filter(|_| node.key.len() == W)?;
         require(self.freed_by < freed_by && freed_by <= self.commit)?;
