@@ -54,7 +54,8 @@ struct Lag {
 
 type Lags = BTreeMap<SessionId, Lag>;
 
-/// Task: on the leader, watches the progress of the other nodes.
+/// Task: on the leader, finds the nodes that are down or stalled, and keeps them from holding the
+/// space of removed files that they do not use.
 pub async fn run(consensus: Consensus) {
     let mut lags = Lags::new();
     loop {
@@ -69,7 +70,9 @@ pub async fn run(consensus: Consensus) {
     }
 }
 
-/// Acts on each node that has made no progress, and returns those that are down or behind now.
+/// Declares absent each node that is down or behind and has applied nothing for `ABSENT_AFTER`.  If
+/// it still answers, releases the unlinked files that it no longer needs.  Returns the nodes that
+/// are down or behind now, which are `before` in the next call.
 async fn check(consensus: &Consensus, before: &Lags) -> MetaResult<Lags> {
     let meta = consensus.store.meta();
     let peers = &consensus.peers;
@@ -102,7 +105,8 @@ async fn check(consensus: &Consensus, before: &Lags) -> MetaResult<Lags> {
     Ok(lags)
 }
 
-/// Releases some orphans, from `next` on, that `node` gives up.  Returns where to continue.
+/// Asks `node` which of the orphans (unlinked files that it may have open) from inode `next` on it
+/// gives up, and proposes their release.  Returns the inode at which the next call continues.
 async fn release_orphans(
     consensus: &Consensus,
     node: NodeId,
@@ -127,7 +131,8 @@ async fn release_orphans(
     Ok(next)
 }
 
-/// Those of one batch of orphans that `session` holds, and the last orphan of the batch.
+/// Reads one batch of orphans (unlinked files that may be open) from inode `first` on.  Returns
+/// those that `session` may have open, and the last of the batch; None if that is empty.
 fn held_by(
     consensus: &Consensus,
     session: SessionId,
@@ -139,7 +144,8 @@ fn held_by(
     Ok((held.map(|(ino, _)| *ino).collect(), last))
 }
 
-/// Those of the `orphans` that `node` gives up; None if it does not answer.
+/// Asks `node` which of these `orphans` (unlinked files that it may have open) it gives up.  None
+/// if it does not answer.
 async fn ask(
     consensus: &Consensus,
     node: NodeId,

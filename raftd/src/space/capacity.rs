@@ -164,7 +164,8 @@ fn traffic(consensus: &Consensus) -> u64 {
     consensus.store.log().stats().written + consensus.store.data().written()
 }
 
-/// Returns when `traffic` has reached `due` bytes.
+/// Returns when the bytes written to the disk since the start (`traffic`) have reached `due`, or
+/// Raft has stopped.
 async fn until_written(consensus: &Consensus, due: u64) {
     let mut metrics = consensus.raft.metrics();
     loop {

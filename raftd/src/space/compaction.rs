@@ -148,8 +148,8 @@ impl RecentPeak {
 struct PeerLag(Option<(u64, Instant)>);
 
 impl PeerLag {
-    /// Whether the peer has been `missing` more than half of the log's `entries`, without getting
-    /// closer, for `RETENTION_GRACE`.
+    /// Records that the peer is `missing` this many of the log's `entries`.  Returns whether it has
+    /// missed more than half of them, without getting closer, for `RETENTION_GRACE`.
     fn is_stuck(&mut self, missing: u64, entries: u64, now: Instant) -> bool {
         self.0 = match self.0 {
             _ if missing <= entries / 2 => None,
@@ -254,7 +254,9 @@ struct Retention {
 }
 
 impl Retention {
-    /// The index up to which to purge.  `has_limit` means that dfsd.conf sets a log limit.
+    /// Decides up to which index to purge the log: normally as far as `checkpoint` covers it and no
+    /// member needs it.  Once the log has lacked space for a grace time, nodes that are behind no
+    /// longer count.  `has_limit` means that dfsd.conf sets a log limit.
     fn purge_index(&mut self, consensus: &Consensus, checkpoint: u64, has_limit: bool) -> u64 {
         let store = &consensus.store;
         let is_claimed = consensus.store.account().is_log_claimed();
@@ -317,6 +319,7 @@ pub async fn purge(consensus: Consensus, conf: watch::Receiver<Conf>) {
     let mut purged = 0;
     let mut retention = Retention::default();
     loop {
+        // A timeout is normal: peers can advance without a new checkpoint here.
         let _ = timeout(POLL_INTERVAL, checkpoints.changed()).await;
         let checkpoint = checkpoints.borrow_and_update().index().unwrap_or(0);
         let has_limit = conf.borrow().log_limit != 0;

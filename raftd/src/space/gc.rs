@@ -101,6 +101,9 @@ pub async fn run(consensus: Consensus, mut scheduler: Scheduler) {
 struct Copying(BTreeMap<InodeNo, (u64, Instant)>);
 
 impl Copying {
+    /// Finds a file whose extents were copied for snapshots ahead of a truncation or fallocate that
+    /// has made no progress for `ADVANCE_COPY_TIME`, and returns the operation that frees those
+    /// copies.  Also notes the progress of all such files, for the next call.
     fn next_op(&mut self, v: &View<'_>) -> Result<Option<Op>, MetaError> {
         let before = std::mem::take(&mut self.0);
         for (ino, copies) in snapshot::advance_copies(v)? {
@@ -114,7 +117,8 @@ impl Copying {
     }
 }
 
-/// A corrupt record must not stop the other work.
+/// Logs an error and returns the empty default instead, because a corrupt record must not stop the
+/// other work.  Any other error of the store is fatal (`fs_error`).
 fn or_nothing<T: Default>(result: Result<T, MetaError>) -> T {
     let result = result.map_err(fs_error);
     result

@@ -62,6 +62,8 @@ pub fn describe(v: &View<'_>, snapshot: Snapshot) -> MetaResult<CtlSnapshot> {
     })
 }
 
+/// Sums up the snapshots for dfsctl.  The count and the age of the newest leave out temporary and
+/// dropped ones.
 pub fn totals(v: &View<'_>) -> MetaResult<CtlSnapshotTotals> {
     let mut lasting = snapshot::list(v)?;
     lasting.retain(|s| !s.is_dropped && s.kind != SnapshotKind::Temporary);

@@ -103,13 +103,15 @@ impl Measurement {
             || moved(reported.inodes, now.inodes, free.inodes, self.inode_step())
     }
 
-    /// The error of a report must stay well within the floor of the inodes, if they are the limit.
+    /// The change of the free inodes that is worth a new report.  When few are left it is a quarter
+    /// of those held in reserve (`inode_floor`), so that an outdated report cannot use them up.
     fn inode_step(&self) -> u64 {
         (reserves::inode_floor(self.local) / 4).max((self.local.inodes_free / 8).min(1024))
     }
 
-    /// The file limit to report in place of the `reported` one, if that is worth a log entry.  It
-    /// does not fall below the count: that would refuse no more, and hide disk pressure.
+    /// The limit on local files to report in place of the `reported` one; None if the change is not
+    /// worth a log entry, and Some(None) to remove the limit.  It does not fall below the current
+    /// number of files: that would refuse no more, and hide disk pressure.
     pub fn next_file_limit(&self, reported: Option<i64>) -> Option<Option<i64>> {
         let Some((old, now)) = reported.zip(self.file_limit) else {
             return (reported != self.file_limit).then_some(self.file_limit);
@@ -120,9 +122,11 @@ impl Measurement {
     }
 }
 
-/// Measures the disk, and repeats that if much was allocated or freed meanwhile.
+/// Measures the disk, and repeats that if much was allocated or freed meanwhile.  `reserve` is that
+/// of dfsd.conf, and `unallocated_log` the bytes that spare log segments have yet to take.
 pub fn measure(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<Measurement> {
     if store.data().is_cow() {
+        // Called for its effect: on a nearly full disk it brings the free space up to date.
         store.data().exact_free_space()?;
     }
     let mut attempts = 1;

@@ -68,6 +68,7 @@ impl PressureDetector {
             .or(self.saved);
     }
 
+    /// The current baseline, if it differs enough from the one on disk to be worth saving.
     fn unsaved(&self) -> Option<Baseline> {
         let now = self.baseline?;
         let is_saved = self.saved.is_some_and(|saved| {
@@ -81,22 +82,25 @@ impl PressureDetector {
         (!is_saved).then_some(now)
     }
 
-    /// Whether `disk` shows a loss that is either disk pressure or space that has yet to return.
+    /// Whether the disk is nearly full and dfsd has lost space, but the measurement is too inexact
+    /// to tell why: other programs may have taken it, or freed blocks have yet to return.
     fn is_ambiguous(&self, disk: &Measurement) -> bool {
         let has_lost = |old: Baseline| old.ours > disk.ours + scaled(PRESSURE_MARGIN);
         let is_low = disk.free.bytes < scaled(PRESSURE_BEGINS);
         is_low && !disk.is_exact && !self.is_active && self.baseline.is_some_and(has_lost)
     }
 
-    /// Whether such a loss has lasted so long that only a pause of apply can explain it.
+    /// Whether apply must pause for an exact measurement, because several inexact ones in a row
+    /// could not tell whether other programs have taken space (`is_ambiguous`).
     pub fn needs_pause(&self, disk: &Measurement) -> bool {
         self.inexact >= INEXACT_MAX && self.is_ambiguous(disk)
     }
 
-    /// Whether to put off the reports: space is low, but the next checkpoint will free that of files
-    /// being removed.  Removals could continue indefinitely, so only a few wait unless the loss may be
-    /// disk pressure.  If so, returns the growth of the log, which must be reported at once: the last
-    /// report has promised that space.
+    /// Puts off the capacity reports while space is low, but a checkpoint will free that of removed
+    /// files; requests that checkpoint.  Removals could continue indefinitely, so only
+    /// `INEXACT_MAX` reports wait, unless the loss may be disk pressure.  Returns None to report
+    /// now, or else the log's growth, which must be reported at once: the last report has promised
+    /// that space.
     pub fn wait(&mut self, disk: &Measurement, store: &Store) -> Option<u64> {
         let before = std::mem::replace(&mut self.overhead, disk.overhead);
         let growth = disk.overhead.saturating_sub(before);
@@ -111,6 +115,8 @@ impl PressureDetector {
         (self.is_waiting() || self.is_ambiguous(disk)).then_some(growth)
     }
 
+    /// Whether reports are put off: space is low, and the last one to `INEXACT_MAX` measurements
+    /// were inexact.
     fn is_waiting(&self) -> bool {
         (1..=INEXACT_MAX).contains(&self.inexact)
     }
@@ -118,6 +124,7 @@ impl PressureDetector {
     /// Whether other programs have filled the disk.  Pressure begins when it is nearly full and the
     /// space left to dfsd (`ours`) is below the baseline.  It ends when apply is not stalled and
     /// there is free space again, or `ours` has recovered: new files may take the space at once.
+    /// Also updates the baseline.
     pub fn has_pressure(&mut self, disk: &Measurement, was_active: bool) -> bool {
         let lost = self
             .update_baseline(disk, was_active)
@@ -136,8 +143,9 @@ impl PressureDetector {
         self.is_active
     }
 
-    /// Returns the baseline's `ours`.  With enough free space an inexact measurement may set it: one
-    /// that is too low cannot cause false pressure.
+    /// Updates and returns the baseline: the bytes that other programs left to dfsd when space was
+    /// last enough.  While it is short, only dfsd's own overhead lowers the baseline.  Otherwise an
+    /// inexact measurement may set it, since one that is too low cannot cause false pressure.
     fn update_baseline(&mut self, disk: &Measurement, is_active: bool) -> u64 {
         let size = disk.local.all;
         let mut file_bytes = disk.file_bytes;
@@ -173,7 +181,8 @@ impl PressureDetector {
 }
 
 /// Whether other programs have taken the inodes that the `reported` file limit has promised, and
-/// most of their floor.
+/// most of those held in reserve (`inode_floor`).  Pressure that `was_active` lasts until that
+/// reserve is free again, or the file limit has recovered.
 pub(super) fn has_inode_pressure(
     disk: &Measurement,
     reported: Option<i64>,

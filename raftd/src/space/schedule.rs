@@ -76,7 +76,9 @@ struct Progress {
 }
 
 impl Progress {
-    /// Whether the schedule is due in period `number`, given whether it `lacks` a snapshot.
+    /// Updates and returns whether the schedule must take a snapshot.  It becomes due only at the
+    /// first call in period `number`, if it then `lacks` one.  It stays due until it no longer
+    /// lacks one, or the ID of its `newest` snapshot changes.
     fn is_due(&mut self, number: u64, newest: Option<u64>, lacks: bool) -> bool {
         if std::mem::replace(&mut self.newest, newest) != newest || !lacks {
             self.due_since = None;
@@ -107,7 +109,8 @@ impl Scheduler {
         }
     }
 
-    /// Follows the state and the clock.  On the leader, returns the next operation to commit.
+    /// Updates the progress of the snapshot schedules, on every node.  On the leader, returns the
+    /// next operation to commit: it takes a snapshot, or announces or drops old ones.
     pub fn next_op(&mut self, consensus: &Consensus) -> MetaResult<Option<Op>> {
         let leads = consensus.raft.is_leader() && !consensus.store.is_resyncing();
         let now = unix_time().as_secs();

@@ -60,7 +60,8 @@ pub struct Shortage {
 }
 
 impl Shortage {
-    /// Notes the current figures.  Followers do so too, in case they become the leader.
+    /// Notes the usage and the capacity for `next_op`; followers do so too, in case they become the
+    /// leader.  If this node `leads`, also starts the grace time of each newly announced drop.
     pub fn observe(&mut self, v: &View<'_>, leads: bool) -> MetaResult<()> {
         let sup = minfree::subtract(v, superblock::load(v)?)?;
         let before = std::mem::replace(&mut self.last, sup);
@@ -86,7 +87,9 @@ impl Shortage {
         self.is_waiting
     }
 
-    /// The operation that announces or drops snapshots now, if any.  Call `observe` first.
+    /// While space is short, returns the operation that announces which snapshots will be dropped
+    /// or, after their grace time, drops them.  Withdraws the announcement when the shortage ends.
+    /// Call `observe` first.
     pub fn next_op(&mut self, meta: &Meta) -> MetaResult<Option<Op>> {
         let sup = self.last;
         let is_short = |capacity: &Capacity| !suffices(&sup, *capacity, Kept::default());
@@ -139,7 +142,8 @@ fn is_freeing(v: &View<'_>, sup: &Superblock) -> MetaResult<bool> {
     Ok(has_freed || snapshot::is_purge_due(v)? || trim::is_due(v).unwrap_or(false))
 }
 
-/// The runs, oldest first.
+/// Splits the snapshots whose IDs are in `droppable` into runs of consecutive ones, oldest first.
+/// Each run has the snapshot before it, which stays.
 fn runs(v: &View<'_>, droppable: &BTreeMap<u64, u64>) -> MetaResult<Vec<Run>> {
     let run = |heir| Run {
         heir,
@@ -156,7 +160,8 @@ fn runs(v: &View<'_>, droppable: &BTreeMap<u64, u64>) -> MetaResult<Vec<Run>> {
     Ok(runs)
 }
 
-/// The snapshots to drop, oldest first; none unless the space that they free `is_enough`.
+/// Chooses the oldest snapshots whose removal frees an amount of space that `is_enough`, and
+/// returns them oldest first.  Returns none if even all of `runs` would not suffice.
 fn choose(
     meta: &Meta,
     runs: Vec<Run>,
@@ -220,7 +225,8 @@ fn sum(parts: impl IntoIterator<Item = Kept>) -> Kept {
     total
 }
 
-/// Whether neither bytes nor records are short once `gain` is freed.
+/// Whether at least 1/`SHORT_SHARE` of the `capacity` is free, both in bytes and in records, once
+/// `gain` is freed.
 fn suffices(sup: &Superblock, capacity: Capacity, gain: Kept) -> bool {
     let is_enough = |all: u64, used: u64, gain: u64| {
         all.saturating_sub(used.saturating_sub(gain)) >= all / SHORT_SHARE
