@@ -108,19 +108,23 @@ pub struct Account {
 }
 
 impl Account {
+    /// The space that the queued changes of backing files have yet to take or free.
     pub fn backlog(&self) -> Backlog {
         self.state.lock().backlog
     }
 
-    /// The local inodes that checkpoints are going to free.
+    /// The number of local files of removed inodes that checkpoints have yet to unlink.
     pub fn dead_files(&self) -> u64 {
         self.state.lock().dead_files
     }
 
-    /// The bytes that `to` may take from the disk that `measure` returns; None if that fails.
+    /// The bytes that the use `to` may take from the disk that `measure` returns, after the needs
+    /// of queued file changes.  0 if it could not create a file; None if `measure` fails.
     pub fn available(&self, to: Use, measure: impl FnOnce() -> io::Result<Disk>) -> Option<u64> {
         // In this order, a job that ends meanwhile counts twice rather than not at all.
         let state = *self.state.lock();
+        // While apply waits, the needs of some committed entries are unknown, so all other uses
+        // must leave as much free as the least important one.
         let yields = state.is_behind && !matches!(to, Use::Apply);
         let disk = state.backlog.subtract_from(measure().ok()?);
         let bytes = if yields { Use::Optimization } else { to }.available(disk);
@@ -167,16 +171,20 @@ impl Account {
         (state.capacity > 0 && !is_full).then(|| (disk.free + log).saturating_sub(owed).max(least))
     }
 
+    /// Asks for a checkpoint once entry `index` is applied, so that the log up to it can be freed.
     pub(super) fn request_checkpoint(&self, index: u64) {
         self.state.lock().checkpoint_at = Some(index);
     }
 
-    /// Whether the log has requested a checkpoint that is possible with entry `applied`.
+    /// Whether the log has asked for a checkpoint at an entry up to `applied`.  If so, clears the
+    /// request, and the caller must trigger that checkpoint.
     pub fn take_checkpoint_request(&self, applied: u64) -> bool {
         let requested = &mut self.state.lock().checkpoint_at;
         requested.take_if(|at| *at <= applied).is_some()
     }
 
+    /// Whether the running checkpoint waits for sync(2) or for disk space.  Either may need new log
+    /// entries first.
     pub(super) fn is_checkpoint_blocked(&self) -> bool {
         self.state.lock().blocked.is_some()
     }
@@ -185,29 +193,37 @@ impl Account {
         self.state.lock().blocked = blocked;
     }
 
+    /// Records the bytes that the file system uses, and those that it may use.  The difference is
+    /// promised to it, which limits the log (`log_allowance`).
     pub(super) fn set_usage(&self, used: u64, capacity: u64) {
         let mut state = self.state.lock();
         state.used = used;
         state.capacity = capacity;
     }
 
-    /// Enters a report of `capacity`, or with None notes that all reports have been applied.
+    /// Notes that this node proposes a `capacity`, which counts as promised even before it is
+    /// applied.  None means that all of its reports have been applied.
     pub fn count_report(&self, capacity: Option<u64>) {
         let proposed = &mut self.state.lock().proposed;
         *proposed = capacity.map_or(Some(0), |bytes| proposed.map(|old| old.max(bytes)));
     }
 
-    /// Asks for the space of the log that is kept for peers, until the result is dropped.  Unlike
-    /// `is_overdrawn`, this is not misled by a preallocation that has already taken its space.
+    /// Signals, until the result is dropped, that a file change needs the disk space of log entries
+    /// that are only kept for peers.  Unlike `is_overdrawn`, this is not misled by a preallocation
+    /// that has already taken its space.
     pub(super) fn claim_log(&self) -> Arc<()> {
         self.log_claims.clone()
     }
 
+    /// Whether a change of a backing file is waiting for the log to give up disk space; each such
+    /// change holds a clone of the Arc (`claim_log`).  The log is then purged sooner, even of
+    /// entries that lagging peers need.
     pub fn is_log_claimed(&self) -> bool {
         Arc::strong_count(&self.log_claims) > 1
     }
 
-    /// Whether a checkpoint must precede an entry with this `need`.
+    /// How soon a checkpoint must free disk space, given that the next entry has this `need`.  None
+    /// if there is enough, a checkpoint would free too little, or `disk` fails.
     pub fn urgency(&self, need: Need, disk: impl FnOnce() -> io::Result<Disk>) -> Option<Urgency> {
         let state = *self.state.lock();
         let frozen = state.frozen;
@@ -217,6 +233,7 @@ impl Account {
         let bytes = Use::Apply.available(disk);
         let inodes = disk.inodes_free.saturating_sub(inode_floor(disk) / 2);
         let logged = frozen.logged + current.logged;
+        // A replay after a crash may have to allocate again what was cut from files.
         let replay = logged.min(frozen.cut.saturating_add(current.cut));
         let lacks_bytes = bytes < need.bytes.saturating_add(replay + scaled(COPY_BYTES));
         let is_early = dead_files > inodes || current.logged > (bytes / 2).max(scaled(LOG_MIN));
@@ -229,34 +246,41 @@ impl Account {
         }
     }
 
+    /// Notes whether apply is waiting.  The backlog then lacks the needs of some committed entries,
+    /// so `available` gives other uses less.
     pub(super) fn set_behind(&self, is_behind: bool) {
         self.state.lock().is_behind = is_behind;
     }
 
+    /// Adds the size of an applied entry to the log bytes since the last checkpoint.
     pub(super) fn count_entry(&self, bytes: u64) {
         self.state.lock().current.logged += bytes;
     }
 
-    /// Enters a queued job.
+    /// Adds the space that a newly queued file change will take or free to the backlog.
     pub(super) fn charge(&self, job: Backlog) {
         let mut state = self.state.lock();
         state.backlog.combine(job, u64::saturating_add);
         state.dead_files += job.removals;
     }
 
-    /// Takes out a finished job.
+    /// Removes a finished file change from the backlog.  The bytes that it has cut from its file
+    /// count until the next checkpoint, because a replay may allocate them again.
     pub(super) fn release(&self, job: Backlog) {
         let mut state = self.state.lock();
         state.backlog.combine(job, u64::saturating_sub);
         state.current.cut = state.current.cut.saturating_add(job.cut);
     }
 
-    /// Adds the checksum file that a removal has found, or subtracts unlinked files.
+    /// Adjusts the number of files that await unlinking: up for a checksum file that a removal has
+    /// found, down for unlinked files.
     pub(super) fn count_dead(&self, change: i64) {
         let dead_files = &mut self.state.lock().dead_files;
         *dead_files = dead_files.saturating_add_signed(change);
     }
 
+    /// Assigns the bytes logged and cut so far to the checkpoint that begins.  They count until
+    /// `end_checkpoint`.
     pub(super) fn begin_checkpoint(&self) {
         let mut state = self.state.lock();
         let current = std::mem::take(&mut state.current);
@@ -265,6 +289,8 @@ impl Account {
         state.frozen.cut = state.frozen.cut.saturating_add(current.cut);
     }
 
+    /// Forgets the bytes logged and cut before the checkpoint that is now committed: no replay will
+    /// repeat those entries.
     pub(super) fn end_checkpoint(&self) {
         self.state.lock().frozen = Period::default();
     }

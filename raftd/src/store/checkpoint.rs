@@ -137,13 +137,15 @@ struct TriggerState {
 }
 
 impl TriggerState {
+    /// Whether a checkpoint must run without delay: one is due, a caller waits, or raftd stops.
     fn is_urgent(&self) -> bool {
         self.due || self.stop || !self.waiting.is_empty()
     }
 }
 
 impl Trigger {
-    /// Counts an applied entry.  `overlay` is the size of the metadata changes in memory, in bytes.
+    /// Counts an applied entry of `bytes`, and wakes the thread if that makes a checkpoint due.
+    /// `overlay` is the size of the metadata changes in memory, in bytes.
     pub(super) fn count(&self, bytes: u64, overlay: usize) {
         let mut state = self.state.lock();
         state.entries += 1;
@@ -158,7 +160,9 @@ impl Trigger {
         }
     }
 
-    /// Counts an applied step of a snapshot's purge, in addition to `count`.
+    /// Called after a step of a snapshot's purge, in addition to `count`.  Asks for a background
+    /// checkpoint already at a small `overlay`, because a large commit would delay the log's
+    /// flushes.
     pub(super) fn count_snapshot_purge(&self, overlay: usize) {
         if overlay >= SNAPSHOT_PURGE_OVERLAY_BYTES {
             self.state.lock().is_purge_due = true;
@@ -205,7 +209,8 @@ impl Trigger {
         state.is_purge_due = false;
     }
 
-    /// Lets writers have the disk for twice the time since `began`, unless a checkpoint is urgent.
+    /// Pauses background work that has run since `began` for twice that time, so that writers get
+    /// the disk, and resets `began`.  An urgent checkpoint ends the pause.
     fn yield_disk(&self, began: &mut Instant) {
         let worked = began.elapsed();
         if worked >= UNLINK_SLICE {
@@ -283,15 +288,17 @@ impl Checkpoint {
 }
 
 impl Store {
-    /// Takes a checkpoint, and holds back apply until the result is dropped.  None if that is blocked.
+    /// Takes a checkpoint, and holds back apply until the result is dropped.  None if the
+    /// checkpoint fails or is blocked.
     pub async fn pause_apply(&self) -> Option<MutexGuard<'_, ()>> {
         let paused = self.apply_lock.lock().await;
         await_checkpoint(self, true).await.then_some(paused)
     }
 }
 
-/// Waits until apply may queue jobs with this `need`: for the end of a pause, and for the checkpoint
-/// that the disk needs first, if any.  The result prevents a pause.
+/// Waits until apply may queue file changes with this `need`: for a checkpoint if the disk is too
+/// full for them, and for the end of any `pause_apply`.  The returned guard keeps out the next
+/// pause.
 pub(super) async fn make_space(store: &Store, need: Need) -> MutexGuard<'_, ()> {
     let urgency = (need.files > 0 && !store.is_witness())
         .then(|| store.account().urgency(need, || store.data.disk()));
@@ -315,7 +322,8 @@ pub(super) async fn make_space(store: &Store, need: Need) -> MutexGuard<'_, ()> 
     running
 }
 
-/// False if the checkpoint `is_optional` and has failed or is blocked.
+/// Requests a checkpoint, waits for it, and returns whether it succeeded.  If it `is_optional`,
+/// gives up when it fails or is blocked; otherwise retries once the queued file changes are done.
 async fn await_checkpoint(store: &Store, is_optional: bool) -> bool {
     let is_blocked = || {
         let is_stuck = store.queues.slowest().is_some_and(|(_, age)| age >= RETRY);
@@ -341,6 +349,8 @@ async fn await_checkpoint(store: &Store, is_optional: bool) -> bool {
     false
 }
 
+/// The checkpoint thread: takes each checkpoint that is due, tells its requesters the result, and
+/// compacts the database in between.  Returns when raftd stops.
 fn run(store: &Store) {
     let mut last = Kind::Regular;
     let mut result = true;
@@ -375,8 +385,9 @@ fn run(store: &Store) {
     }
 }
 
-/// Takes steps 1 to 6, which make all applied entries durable.  False if the disk refuses a
-/// job, or raftd stops on a full disk or while sync(2) is blocked.
+/// Makes all applied entries durable: syncs the backing files, commits the metadata, and unlinks
+/// the files of removed inodes (steps 1 to 6 above).  False if the disk refuses a job, or raftd
+/// stops on a full disk or while sync(2) is blocked.
 fn checkpoint(store: &Store, kind: Kind) -> bool {
     let started = Instant::now();
     let at = store.cursor.blocking_lock();
@@ -450,7 +461,8 @@ fn checkpoint(store: &Store, kind: Kind) -> bool {
     true
 }
 
-/// Waits for the jobs up to `last`.  False if the disk refuses one, or raftd must stop.
+/// Waits for the queued changes of backing files up to sequence number `last`.  False if the disk
+/// refuses one, or raftd must stop.
 fn await_jobs(store: &Store, last: u64) -> bool {
     let began = Instant::now();
     let mut freed_at = began;
@@ -483,8 +495,9 @@ fn register(store: &Store, dirty: &DirtyFiles) -> bool {
     true
 }
 
-/// Unlinks the files of removed inodes.  Returns those to retry at the next checkpoint.  The account
-/// has `counted` files of this checkpoint.
+/// Unlinks the files of removed inodes, and returns those to retry at the next checkpoint.
+/// `counted` is how many files of this checkpoint `Account::dead_files` still includes; both fall
+/// with each file.
 fn unlink(store: &Store, dead: &[InodeNo], kind: Kind, counted: &mut usize) -> Vec<InodeNo> {
     let mut left = Vec::new();
     let mut began = Instant::now();

@@ -101,8 +101,9 @@ pub(super) struct Edges {
 }
 
 impl Edges {
-    /// The value to store for a block whose bytes have this checksum.  A corrupt block must never have
-    /// a valid one, which a checkpoint could make durable.
+    /// The value to store as the checksum of `block`: the new `checksum`, or the marker BAD or
+    /// UNVERIFIED if the block failed verification before it was partly overwritten.  A corrupt
+    /// block must never have a valid checksum, which a checkpoint could make durable.
     fn stored(&self, block: u64, checksum: u32) -> u32 {
         let mut markers = self.markers.iter().flatten();
         markers
@@ -220,8 +221,9 @@ impl Store {
         Ok(extents.into_iter().map(|(extent, _)| extent).collect())
     }
 
-    /// Before `op`, with a payload of `len` bytes, changes a file: verifies its edges, so that new
-    /// checksums hide no corruption.  Recreates a missing backing file.  None if no data changes.
+    /// Before `op`, with a payload of `len` bytes, changes a file: verifies the partly overwritten
+    /// blocks at both ends, so that their new checksums hide no corruption.  Recreates a missing
+    /// backing file.  None if no data changes.
     pub(super) fn edges(
         &self,
         op: &DataOp,
@@ -293,8 +295,9 @@ impl Store {
         }
     }
 
-    /// Updates the checksums after `op`.  Stores the markers of `edges`, queues their repair, and
-    /// logs new corruption.
+    /// Updates the block checksums after `op` has written `bytes`.  A partly overwritten block that
+    /// had failed verification (`edges`) keeps its marker and is queued for repair; new corruption
+    /// is logged.
     pub(super) fn update_checksums(
         &self,
         op: &DataOp,
@@ -390,6 +393,9 @@ pub(super) struct ChecksumTable<'a> {
 }
 
 impl ChecksumTable<'_> {
+    /// The checksums of `count` blocks from block `from` on; trailing unknown ones may be omitted.
+    /// Those of the first blocks are in the metadata, the rest in the checksum file.  Checksums
+    /// that cannot be read are returned as UNVERIFIED.
     pub fn checksums(&self, ino: InodeNo, from: u64, count: u64) -> io::Result<Vec<u32>> {
         let mut found = Vec::new();
         if from < in_record(ino) {
@@ -458,7 +464,8 @@ impl ChecksumTable<'_> {
         Ok(())
     }
 
-    /// Zeroes the checksums of blocks `from..to`.  With u64::MAX the caller truncates the file.
+    /// Zeroes the checksums of blocks `from..to`.  If `to` is u64::MAX, only those in the metadata
+    /// are zeroed, and the caller must truncate the checksum file.
     pub fn clear_checksums(&self, ino: InodeNo, from: u64, to: u64) -> io::Result<()> {
         if from >= to {
             return Ok(());

@@ -62,6 +62,8 @@ impl Compactor {
     }
 }
 
+/// Takes one step of the database compaction, within the disk space that it may use.  If that
+/// cannot be measured, it counts as none.
 fn step(store: &Store) -> MetaResult<CompactionStep> {
     let available = store
         .account()

@@ -38,8 +38,8 @@ use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN, UNVERIFIED};
 use common::fs::{InodeNo, BLOCK};
 use std::io;
 
-/// Names a backing file in a message, by its owner.  A hidden one has no path, so the name says
-/// what it is for.
+/// Names a backing file in a message, by the inode that owns it.  A file that only snapshots use
+/// has no path, so the name says what it is for.
 pub fn describe(meta: &Meta, file: InodeNo) -> String {
     let v = meta.read();
     match (file::get(&v, file), file::owner(&v, file)) {
@@ -54,7 +54,9 @@ impl Store {
         describe(&self.meta, ino)
     }
 
-    /// Makes the copy `ino` for entry `index`, and queues it for repair if it needs one.
+    /// Saves `len` bytes of file `from` at `offset` as the new file `ino`, for a snapshot, before
+    /// entry `index` changes them.  Queues the copy for repair from a peer if any block is not
+    /// trustworthy.
     pub(super) fn copy(
         &self,
         index: u64,
@@ -63,6 +65,7 @@ impl Store {
         offset: u64,
         len: u64,
     ) -> io::Result<()> {
+        // Do not read a source that may be ahead of this entry, or was found missing after it.
         let ahead_upto = self.resync_upto().max(self.lost_copies_upto);
         let missing_upto = self.missing_upto.lock().get(&from).copied();
         let source = (index > ahead_upto && Some(index) > missing_upto).then_some((from, offset));
@@ -81,9 +84,10 @@ impl Store {
 }
 
 impl ChecksumTable<'_> {
-    /// Durably makes the copy `ino` of `len` bytes, unless it exists.  `source` is a file and an
-    /// offset at a block boundary, or None if that file may be ahead.  Returns whether it has found
-    /// corruption in the source that was not known.
+    /// Durably saves `len` bytes for a snapshot as the file `ino`, unless that exists.  `source` is
+    /// a file and an offset at a block boundary.  It is None if that file may already hold later
+    /// data; all blocks are then marked BAD, to be fetched from a peer.  Returns whether new
+    /// corruption was found in the source.
     pub fn copy(&self, ino: InodeNo, source: Option<(InodeNo, u64)>, len: u64) -> io::Result<bool> {
         let found = self.data.file_size(ino)?;
         let mut is_corrupt = false;

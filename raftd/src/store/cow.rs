@@ -40,6 +40,7 @@ pub(super) fn disable(dir: &Path) {
     }
 }
 
+/// On btrfs, sets the no-copy attribute on all directories of the data directory `dir`.
 fn try_disable(dir: &Path) -> io::Result<()> {
     if FsKind::of(File::open(dir)?.as_fd()) != FsKind::Btrfs {
         return Ok(());
@@ -75,7 +76,8 @@ pub(super) fn commit(dir: &Path) -> bool {
     File::open(dir).is_ok_and(|file| matches!(syncfs(&file), Some(Ok(()))))
 }
 
-/// Forces a commit if space is low, and returns whether it did.
+/// On a copy-on-write disk that is low on space, forces a file system commit, which brings the free
+/// space up to date.  Returns whether it did.
 pub(super) fn commit_if_low(dir: &Path) -> bool {
     is_cow(dir)
         && Disk::of(dir).is_ok_and(|disk| Use::Optimization.available(disk) == 0)

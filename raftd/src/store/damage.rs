@@ -138,8 +138,8 @@ impl DamageMap {
         }
     }
 
-    /// Counts a repair that found no good copy.  Unless all members with data have given a final
-    /// answer, a later one may find one.
+    /// Records that a repair has found no good copy of the extent.  `is_final` means that all
+    /// members with data gave a definite answer; only such failures in a row make it unrepairable.
     pub fn note_no_copy(&self, at: ExtentId, is_final: bool) {
         if let Some(extent) = self.extents.lock().get_mut(&at) {
             extent.has_no_source = is_final;
@@ -199,8 +199,9 @@ impl DamageMap {
         }
     }
 
-    /// The time for which no peer has had a copy, after an attempt without one.  After a
-    /// pending copy the time starts only now, since other extents may have delayed this attempt.
+    /// Called after a failed repair: returns for how long no peer has had a copy of the extent.  If
+    /// one had a copy that was not usable yet (`note_pending_copy`), restarts that time now, since
+    /// other extents may have delayed this attempt.
     pub fn time_without_copy(&self, at: ExtentId) -> Duration {
         let mut extents = self.extents.lock();
         let Some(extent) = extents.get_mut(&at) else {

@@ -109,12 +109,16 @@ impl Deref for Writable<'_> {
 }
 
 impl Drop for Writable<'_> {
+    /// Marks the file for the next checkpoint to sync.  This must follow the change: a checkpoint
+    /// could take an earlier mark, and sync the file before the change is made.
     fn drop(&mut self) {
         self.data.files.lock().dirty.files.insert(self.ino);
     }
 }
 
 impl FileTable {
+    /// The files of removed inodes that await unlinking, whether or not a checkpoint has committed
+    /// the removal.
     fn all_dead(&self) -> impl Iterator<Item = InodeNo> + '_ {
         let removed = self.removed.iter().map(|(file, _)| file);
         self.dirty.dead.iter().chain(removed).copied()
@@ -426,7 +430,8 @@ impl Data {
         File::open(self.subdir(dir_of(ino)))
     }
 
-    /// Takes the changes since the last call.
+    /// Returns what must be synced or unlinked because of the changes since the last call, and
+    /// starts a new record of changes.
     pub fn take_dirty(&self) -> DirtyFiles {
         self.take_dirty_upto(u64::MAX)
     }
@@ -444,7 +449,7 @@ impl Data {
         dirty
     }
 
-    /// Like `take_dirty`, but takes only the dead files.
+    /// Like `take_dirty`, but takes only the files of removed inodes that can be unlinked now.
     pub(super) fn take_dead(&self) -> DirtyFiles {
         let mut files = self.files.lock();
         files.is_unlinking |= !files.dirty.dead.is_empty();
@@ -484,7 +489,8 @@ impl Data {
         left
     }
 
-    /// Queues dead files that were found at startup, or that this checkpoint could not unlink.
+    /// Queues files of removed inodes for the next checkpoint to unlink: those found at startup, or
+    /// those that could not be unlinked now.  Also ends `is_unlinking`.
     pub fn queue_unlink(&self, dead: Vec<InodeNo>) {
         let mut files = self.files.lock();
         files.is_unlinking = false;
@@ -524,7 +530,8 @@ impl Data {
     }
 
     /// Runs `change`, which writes `range` of the file or, if that is empty, sets the size.  On
-    /// FFS, syncs the file if a replay would not overwrite all of its new blocks (ffs.rs).
+    /// OpenBSD's FFS a new block can hold garbage after a power cut, so this syncs the file if a
+    /// replay of the log would not overwrite all of its new blocks (ffs.rs).
     fn change<T>(
         &self,
         ino: InodeNo,
@@ -559,7 +566,9 @@ impl Data {
         self.open_dirty(ino, false)
     }
 
-    /// Like `writable`.  `is_new` is for a file that probably does not exist, and saves an open(2).
+    /// Opens a backing file for writing through the cache of open files, and creates it if
+    /// necessary.  Dropping the result marks it for the next checkpoint.  `is_new` is for a file
+    /// that probably does not exist, and saves an open(2).
     fn open_dirty(&self, ino: InodeNo, is_new: bool) -> io::Result<Writable<'_>> {
         let mut files = self.files.lock();
         let data = self;

@@ -45,6 +45,7 @@ pub(super) fn backing_path(dir: &Path, ino: InodeNo) -> PathBuf {
     dir.join(format!("{sub:02x}/{ino:x}{kind}"))
 }
 
+/// The number of the subdirectory of data/ that holds the files of `ino`.
 pub(super) fn dir_of(ino: InodeNo) -> u8 {
     (ino.0 & 0xff) as u8
 }

@@ -90,6 +90,8 @@ struct Worker {
 }
 
 impl Worker {
+    /// Executes queued changes of backing files until none is ready.  A job that must leave the
+    /// disk space to earlier ones goes back to its queue.
     fn run(mut self) {
         let store = self.store.clone();
         while let Some((at, mut job)) = store.queues.next() {
@@ -104,13 +106,18 @@ impl Worker {
         }
     }
 
+    /// Whether the job may run now, even if earlier jobs of other files are unfinished.  While the
+    /// disk cannot hold them all, one that allocates must wait: it could take the space that they
+    /// need.
     fn may_overtake(&self, at: Ticket, job: &Job) -> bool {
         let store = &self.store;
         let Backlog { bytes, files, .. } = job.backlog();
         bytes + files == 0 || store.queues.is_oldest(at) || !store.is_overdrawn()
     }
 
-    /// Retries the job until the disk accepts it.  False if earlier jobs may yet free its space.
+    /// Retries the job until the disk accepts it.  On a full disk, frees removed data and takes
+    /// space from the log.  Returns false if the job must be postponed, because earlier jobs may
+    /// yet free its space.
     fn execute(&mut self, at: Ticket, job: &mut Job) -> bool {
         let bytes = self.payload(job);
         let store = &self.store;
@@ -176,6 +183,8 @@ impl Worker {
         data.free_space().is_ok_and(|free| free < missing)
     }
 
+    /// The bytes that the job writes.  If the queue has dropped them to save memory, reads them
+    /// from the log, and keeps that entry for further jobs of the same batch.
     fn payload(&mut self, job: &Job) -> io::Result<Bytes> {
         if job.payload.len == 0 || !matches!(job.payload.at, Location::Nowhere) {
             return job.payload.bytes();
@@ -225,7 +234,9 @@ impl Worker {
         Ok(())
     }
 
-    /// Frees, ahead of their turn, the data that applied entries have removed.
+    /// On a full disk, frees data early that applied entries have removed: deleted files and, if
+    /// `job` is a copy for a snapshot, the part of its source that a queued truncation will cut
+    /// off.
     fn free_unneeded_data(&self, at: Ticket, job: &Job) {
         let store = &self.store;
         store.data.truncate_dead();
@@ -237,8 +248,9 @@ impl Worker {
         }
     }
 
-    /// Takes a segment from the log for a job of entry `index`: a spare, or one that the purge after
-    /// the last checkpoint frees.  False if there is none, or another program is taking all space.
+    /// Frees space for a job of entry `index` by removing a spare log segment.  Without one, asks
+    /// for a purge up to the last checkpoint (`claim_log`), and waits for it unless the job
+    /// `has_failed` before.  False if nothing was freed, or another program is taking all space.
     fn shrink_log(&self, index: u64, has_failed: bool, claim_log: impl Fn()) -> bool {
         let store = &self.store;
         let is_replay = self.store.is_inherited(index);

@@ -63,12 +63,14 @@ impl Store {
         Ok(())
     }
 
-    /// The bytes of all holes.  This may include some of the backlog.
+    /// The bytes that files are charged for, but that the disk has not allocated.  This may include
+    /// some that queued jobs are about to allocate.
     pub fn holes(&self) -> u64 {
         self.holes.lock().values().map(|file| file.missing).sum()
     }
 
-    /// To be called after each job, with its payload's length, once it has updated the checksums.
+    /// Updates the count of a file's bytes that are charged but not allocated.  To be called after
+    /// each job, with its payload's length, once it has updated the checksums.
     pub(super) fn update_holes(&self, op: &DataOp, len: u64, old_size: u64) {
         let (changed, punched) = match *op {
             DataOp::Reserve { ino, len, .. } => return self.measure_holes(ino, len, 0),
@@ -81,7 +83,9 @@ impl Store {
         }
     }
 
-    /// Measures a file after a job that has `changed` this many bytes, and `punched` at most so many.
+    /// Recomputes how many bytes `file` is charged for that the disk has not allocated, after a job
+    /// that has `changed` this many bytes and `punched` at most so many.  u64::MAX forces a full
+    /// recount.
     fn measure_holes(&self, file: FileNo, changed: u64, punched: u64) {
         // Held throughout, so that a job's result is not overwritten by an older one.
         let mut holes = self.holes.lock();
@@ -111,7 +115,9 @@ impl Store {
         }
     }
 
-    /// An upper bound on the `allocated` bytes that are not charged; None after a read error.
+    /// An upper bound on the `allocated` bytes of a file that it is not charged for, because FFS
+    /// cannot free a punched block.  Checksums show which blocks hold data.  None after a read
+    /// error.
     fn count_punched(&self, file: FileNo, size: u64, allocated: u64) -> Option<u64> {
         let blocks = size.div_ceil(BLOCK);
         let zeros = block_checksum(&[]);

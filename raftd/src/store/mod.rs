@@ -438,6 +438,7 @@ impl Store {
         self.log.account()
     }
 
+    /// Whether the queued changes of backing files need more disk space than is free.
     pub fn is_overdrawn(&self) -> bool {
         self.account().is_overdrawn(|| self.data.disk())
     }
@@ -451,7 +452,8 @@ impl Store {
         *self.resync.lock() == Some(Resync::Begun)
     }
 
-    /// Whether the source of this node's resync may need this node's log to catch up.
+    /// Whether the peer from which this node resyncs has an older state than this node, and so may
+    /// need this node's log to catch up.  This node then accepts log entries despite the resync.
     pub fn source_lags(&self) -> bool {
         self.source_lags.load(Ordering::SeqCst)
     }
@@ -559,7 +561,8 @@ impl Store {
         parts.into_iter().chain([Ok(journals)]).sum()
     }
 
-    /// Removes the unreadable journals, once no replay can need a copy that was in them.
+    /// Removes the journals of new files (OpenBSD) that were unreadable at startup, once the
+    /// checkpoint at `position` ensures that no replay needs a snapshot's copy that was in them.
     fn remove_unreadable_journals_at(&self, position: &Position) {
         if position.index() >= Some(self.lost_copies_upto) {
             let journals = std::mem::take(&mut *self.unreadable_journals.lock());

@@ -132,6 +132,8 @@ impl Markers {
         Ok(())
     }
 
+    /// Opens the database, then the log, and fails if either is damaged or they do not belong
+    /// together.
     fn try_open(&self, opts: &StoreOptions) -> Result<(LogStore, Meta, Cached), StoreError> {
         let meta = self.open_meta(opts.map_size)?;
         // Does nothing if the database is already initialized.

@@ -50,6 +50,8 @@ impl Store {
         Ok(paused.pause.reached().now_or_never().map(|()| paused))
     }
 
+    /// Queues a pause behind the pending changes of `file`, and notes the size that the file has
+    /// after them.  The caller must wait until the pause is reached.
     fn request_pause(&self, file: InodeNo) -> io::Result<PausedFile<'_>> {
         // Apply queues its jobs under this lock.
         let v = self.meta.read();

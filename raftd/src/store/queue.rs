@@ -213,6 +213,7 @@ struct State {
 }
 
 impl State {
+    /// The queue of `file`: its own or, for a snapshot's unfinished copy, that of the source.
     fn queue_of(&self, file: InodeNo) -> InodeNo {
         self.copies.get(&file).map_or(file, |(source, _)| *source)
     }
@@ -224,15 +225,18 @@ impl State {
             .unwrap_or_default()
     }
 
+    /// Whether all items up to sequence number `seq` have left their queues.
     fn is_done(&self, seq: u64) -> bool {
         self.fronts.keys().next().is_none_or(|first| *first > seq)
     }
 
+    /// The log index up to which all changes have reached the backing files.
     fn written_upto(&self) -> u64 {
         let first = self.fronts.values().next();
         first.map_or(self.applied, |index| index.saturating_sub(1))
     }
 
+    /// Apply's recent waiting time less its running time until `time`; zero after a long run.
     fn apply_delay_at(&self, time: Instant) -> Duration {
         let (delay, last) = self.apply_delay.unwrap_or((Duration::ZERO, time));
         match time.saturating_duration_since(last) {
@@ -255,6 +259,7 @@ impl State {
         matches!(self.ready.keys().next(), Some((Priority::Awaited, _)))
     }
 
+    /// Adds a job or pause for `file` to queue `key`.  A pause gives the jobs before it priority.
     fn append(&mut self, key: InodeNo, file: InodeNo, action: Action) -> Ticket {
         self.last_seq += 1;
         if key != file {
@@ -332,6 +337,7 @@ impl State {
         self.resume_oldest()
     }
 
+    /// Makes the oldest job ready if it was postponed: no earlier one is left to free space.
     fn resume_oldest(&mut self) -> Option<()> {
         let oldest = *self.fronts.keys().next()?;
         let key = self.postponed.remove(&oldest)?;
@@ -410,7 +416,7 @@ impl Queues {
         work > scaled(LONG_BYTES) || work > scaled(SHARED_LONG_BYTES) && state.is_congested()
     }
 
-    /// False if no queue `is_long`.
+    /// A cheap test for all files at once: false means that no queue `is_long`.
     pub fn may_be_long(&self) -> bool {
         self.state.lock().load.work > scaled(LONG_BYTES)
     }
@@ -456,6 +462,7 @@ impl Queues {
         .await;
     }
 
+    /// Makes apply wait until `is_met`, and allows more workers while no job finishes.
     async fn wait_until(&self, is_met: impl Fn(&State) -> bool) {
         let mut most = BACKGROUND_MAX;
         loop {
@@ -526,7 +533,7 @@ impl Queues {
         self.hurry(&mut state, WORKERS_MAX);
     }
 
-    /// `start` must have a new thread call `next` until that returns None.
+    /// Sets how to start a worker: `start` must have a new thread call `next` until it gets None.
     pub(super) fn set_starter(&self, applied: u64, start: Box<dyn Fn() + Send>) {
         let mut state = self.state.lock();
         state.applied = applied;
@@ -563,7 +570,7 @@ impl Queues {
         state.written_upto()
     }
 
-    /// Takes a place behind the jobs of `file`.
+    /// Queues a pause behind the jobs of `file`, which holds back later jobs until it is dropped.
     pub(super) fn pause(&self, file: InodeNo) -> Pause<'_> {
         let mut state = self.state.lock();
         let (begin, begun) = oneshot::channel();
@@ -594,7 +601,7 @@ impl Queues {
         }
     }
 
-    /// Has a ready job run now, by a new worker if all are busy and fewer than `most`.
+    /// Wakes a worker for a ready job, or starts one if all are busy and fewer than `most` exist.
     fn hurry(&self, state: &mut State, most: usize) {
         if state.ready.is_empty() {
             return;
@@ -606,6 +613,7 @@ impl Queues {
         }
     }
 
+    /// Wakes apply if it waits for the queues, and the checkpoint if its jobs are done.
     fn announce(&self, state: &State) {
         self.progress.notify_waiters();
         if state.checkpoint.is_some_and(|seq| state.is_done(seq)) {
@@ -631,7 +639,7 @@ impl Queues {
         Some(taken)
     }
 
-    /// Returns the entry up to which all jobs are done.
+    /// Removes a completed job.  Returns the log index up to which all jobs are done.
     pub(super) fn finish(&self, at: Ticket, job: &Job) -> u64 {
         let mut state = self.state.lock();
         state.running.remove(&at.seq);
@@ -662,11 +670,12 @@ impl Queues {
         None
     }
 
+    /// Whether all earlier items, of every queue, are done.
     pub(super) fn is_oldest(&self, at: Ticket) -> bool {
         self.state.lock().is_done(at.seq - 1)
     }
 
-    /// Puts a job back until it `is_oldest`.
+    /// Puts back a job that lacks disk space, until all earlier items are done.
     pub(super) fn postpone(&self, at: Ticket, job: Job) {
         let mut state = self.state.lock();
         state.running.remove(&at.seq);

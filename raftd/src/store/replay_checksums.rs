@@ -42,7 +42,9 @@ const PER_DISK_BLOCK: u64 = DISK_BLOCK / SUM_LEN as u64;
 pub(super) struct ReplayChecksums(BTreeSet<(InodeNo, u64)>);
 
 impl ReplayChecksums {
-    /// To be called before `op`, with a payload of `len` bytes, changes a file of `old_size` bytes,
+    /// In a replay on FFS, deals with the garbage that a power cut may have left around a change:
+    /// clears wrong checksums of holes, and marks doubtful blocks beside a write as UNVERIFIED.  To
+    /// be called before `op`, with a payload of `len` bytes, changes a file of `old_size` bytes,
     /// and after the extent map has changed.
     pub fn prepare(
         &mut self,
@@ -131,8 +133,9 @@ fn clear_holes(store: &Store, ino: InodeNo, from: u64, old_blocks: u64) -> io::R
     Ok(())
 }
 
-/// Marks the blocks that may share a disk block with the ends of a write of `bytes`, have no
-/// checksum, and have anything but zeros outside of `bytes`.
+/// Marks as UNVERIFIED, for a peer to check, the blocks beside a write of `bytes` that may hold
+/// garbage after a power cut: they may share a disk block with its ends, have no checksum, and are
+/// not all zeros outside of `bytes`.
 fn mark_beside(store: &Store, ino: InodeNo, bytes: &Range<u64>, old_blocks: u64) -> io::Result<()> {
     let before = bytes.start - bytes.start % DISK_BLOCK..bytes.start;
     let after = bytes.end..bytes.end.next_multiple_of(DISK_BLOCK);

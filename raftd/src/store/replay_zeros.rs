@@ -32,7 +32,8 @@ use std::ops::Range;
 /// The largest block size of FFS.
 pub const DISK_BLOCK: u64 = 64 << 10;
 
-/// The holes beside a write, in order.  `v` is the state before the write.
+/// The holes that may share a disk block with a write, as byte ranges in order; on FFS they can
+/// hold garbage after a power cut.  `v` is the state before the write.
 pub fn holes_beside(v: &View<'_>, cmd: &Command) -> MetaResult<Vec<Range<u64>>> {
     let mut holes: Vec<Range<u64>> = Vec::new();
     let Some((ino, start)) = cmd.op.edit().write_offset() else {
@@ -57,9 +58,9 @@ pub fn holes_beside(v: &View<'_>, cmd: &Command) -> MetaResult<Vec<Range<u64>>> 
     Ok(holes)
 }
 
-/// If `ops` write or extend a backing file of `old_size` bytes, makes them first zero its `holes`,
-/// both ends of any gap that they leave behind its old end, and a new last block.  A write has
-/// `len` bytes.
+/// For a replay on FFS, where a power cut can leave garbage in new blocks: if `ops` write `len`
+/// bytes to or extend a backing file of `old_size` bytes, inserts operations that first zero its
+/// `holes`, both ends of any gap behind its old end, and a new last block.
 pub fn insert(ops: &mut Vec<DataOp>, mut holes: Vec<Range<u64>>, old_size: u64, len: u64) {
     let change = ops.iter().enumerate().find_map(|(i, op)| match *op {
         DataOp::Write { ino, offset } => Some((i, ino, offset)),

@@ -101,12 +101,13 @@ impl Use {
     }
 }
 
-/// Whether the disk is fuller than new entries and their log can make it.
+/// Whether the disk is fuller than new entries and their log can make it: less than half of the
+/// space that apply leaves for checkpoints is free.
 pub fn is_exhausted(disk: Disk) -> bool {
     disk.free < Use::Apply.floor(disk.all) / 2
 }
 
-/// The inodes that are not given to the file system.
+/// The number of the disk's inodes that are held in reserve, and not given to the file system.
 pub fn inode_floor(disk: Disk) -> u64 {
     (disk.inodes / 128).clamp(64, 4096)
 }
@@ -144,6 +145,7 @@ impl Backlog {
         self.removals = by(self.removals, other.removals);
     }
 
+    /// Returns `disk` as it will be once the queued jobs have allocated their bytes and files.
     pub(super) fn subtract_from(self, mut disk: Disk) -> Disk {
         disk.free = disk.free.saturating_sub(self.bytes);
         disk.inodes_free = disk.inodes_free.saturating_sub(self.files);

@@ -90,7 +90,8 @@ pub struct StateMachine {
 }
 
 impl StateMachine {
-    /// To be called within the runtime.
+    /// Starts from the last checkpoint; `sink` receives the outcome of each applied entry.  To be
+    /// called within the runtime, in which it lets the workers for file I/O start.
     pub fn new(store: Arc<Store>, sink: Sink) -> StateMachine {
         file_io::start(&store);
         note_usage(&store);
@@ -180,9 +181,9 @@ impl Applier {
         Ok(())
     }
 
-    /// Whether entry `index` counts as applied only when all jobs are done.  After a start or a
-    /// resync the files may be ahead, and must agree with their checksums at each entry where that
-    /// can end.  On FFS a replayed job also reads the extent map as of its entry.
+    /// Whether apply must wait for all queued file changes after entry `index`.  After a start or a
+    /// resync the files may hold later data, and must agree with their checksums at each entry
+    /// where that can end.  On FFS a replayed job also reads the extent map as of its entry.
     fn awaits_jobs(&self, index: u64) -> bool {
         if self.store.is_inherited(index) {
             Some(index) >= self.replay || !orders_allocation() || index == self.store.resync_upto()
@@ -403,6 +404,7 @@ fn need(store: &Store, steps: &[Step]) -> Need {
     need
 }
 
+/// Runs `f`.  If it `may_block`, the runtime first moves its other tasks off this thread.
 fn blocking<T>(may_block: bool, f: impl FnOnce() -> T) -> T {
     if may_block {
         block_in_place(f)
@@ -419,6 +421,7 @@ pub struct CheckpointMark;
 type CheckpointSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, CheckpointMark>;
 type CheckpointMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 
+/// Presents the checkpoint at `position` to openraft as a snapshot, which has no data.
 fn snapshot(position: Position) -> CheckpointSnapshot {
     Snapshot {
         meta: SnapshotMeta {
@@ -445,6 +448,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = CheckpointMark;
     type SnapshotBuilder = SnapshotBuilder;
 
+    /// Also counts entries that were reported to openraft as applied before replay reached them.
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let applied = self.store.cursor.lock().await.clone();
         let position = if self.reported.last_applied > applied.last_applied {
@@ -455,6 +459,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok((position.last_applied, position.membership))
     }
 
+    /// Applies committed entries in order.  Those that the replay at startup covers, and all during
+    /// a resync, are only reported as applied, so that openraft does not wait for them.
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,

@@ -66,7 +66,8 @@ pub fn guard<T>(
     Ok((result, must_sync))
 }
 
-/// Runs `change`, and also returns whether that may have moved the file's fragment.
+/// Runs `change`, and also returns whether FFS may have moved the file's fragment (its partial last
+/// block) to make it grow.  The caller must then sync the file.
 pub fn watch_fragment<T>(
     file: &File,
     change: impl FnOnce() -> io::Result<T>,
@@ -79,6 +80,8 @@ pub fn watch_fragment<T>(
     ))
 }
 
+/// Whether FFS stores the end of the file in a fragment: a partial block, which only a small file
+/// can have.
 fn has_fragment(file: &Metadata) -> bool {
     let block = file.blksize().max(1);
     !file.len().is_multiple_of(block) && file.len() < DIRECT_BLOCKS * block

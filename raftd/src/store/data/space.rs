@@ -57,7 +57,9 @@ impl Data {
         self.free_space()
     }
 
-    /// Marks the bytes written so far as counted, if `commit` commits the file system.
+    /// Runs `commit`, which may force a commit of a copy-on-write file system.  If it did, the free
+    /// space that the disk reports includes all writes so far, and `measure` stops subtracting
+    /// them.
     fn update_count(&self, commit: fn(&Path) -> bool) {
         let written = self.written();
         if commit(&self.dir) {
@@ -65,8 +67,9 @@ impl Data {
         }
     }
 
-    /// The disk, and the unsynced bytes that were subtracted from its free space.  With copy-on-write
-    /// they take new space, but the disk may have counted them too.
+    /// Measures the disk.  With copy-on-write, unsynced writes take new space, so they are
+    /// subtracted from the free space although the disk may have counted them too.  Also returns
+    /// that amount.
     pub fn measure(&self) -> io::Result<(Disk, u64)> {
         let mut disk = Disk::from(fstatvfs(&self.root)?);
         let counted = self.counted.load(Ordering::Relaxed);
@@ -86,7 +89,8 @@ impl Data {
         Ok(Use::Apply.available(self.disk()?))
     }
 
-    /// Whether `bytes` are free.  With copy-on-write, waits for a commit before it says no.
+    /// Whether apply may take `bytes` of the disk.  With copy-on-write, forces a file system commit
+    /// before it says no, because the free space may be outdated.
     pub(super) fn has_space(&self, bytes: u64) -> io::Result<bool> {
         if self.is_cow() && self.free_space()? < bytes {
             self.update_count(cow::commit);
@@ -107,6 +111,8 @@ impl Data {
         }
     }
 
+    /// Counts `len` bytes that are about to be written.  Fails if they would take the space that is
+    /// reserved for the log and checkpoints.
     pub(super) fn account_write(&self, len: u64) -> io::Result<()> {
         self.check_reserve(len)?;
         self.written.fetch_add(len, Ordering::Relaxed);

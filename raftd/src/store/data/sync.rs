@@ -61,7 +61,9 @@ impl Data {
         Ok(())
     }
 
-    /// Keeps a start from restoring dead files from a journal.
+    /// On OpenBSD, keeps the next start from restoring these files of removed inodes from a journal
+    /// of new files.  A prompt sync(2) removes the journals; otherwise the removal is journaled
+    /// too.
     fn unprotect(&self, dead: &[InodeNo]) -> io::Result<()> {
         let ticket = inodes::request(&self.dir)?;
         if ticket.wait_timeout(SYNC_GRACE) {
@@ -76,8 +78,9 @@ impl Data {
         Ok(())
     }
 
-    /// Makes `synced` survive a power cut.  Waits for a blocked sync(2) only if the journal cannot
-    /// be written.  The files must not be written meanwhile.
+    /// On OpenBSD, keeps fsck(8) from discarding the new files in `synced` after a power cut: by
+    /// sync(2) or, if that is slow, by copying them to a journal.  Waits for a blocked sync(2) only
+    /// if the journal cannot be written.  The files must not be written meanwhile.
     pub fn protect(&self, synced: &Unregistered) -> io::Result<()> {
         let ticket = inodes::request(&self.dir)?;
         if ticket.wait_timeout(SYNC_GRACE) {
@@ -108,7 +111,8 @@ impl Data {
         bytes.saturating_add(records * inodes::protect_bytes(&self.dir, 0))
     }
 
-    /// Whether the disk has space to journal `files` with `bytes`.  If not, waits for `ticket`.
+    /// Whether the disk has space for a journal of `files` with `bytes` of data.  If not, waits for
+    /// the sync(2) of `ticket`, which makes the journal unnecessary.
     fn fits_journal_or_wait(&self, files: usize, bytes: u64, ticket: &Ticket) -> io::Result<bool> {
         let fits = self.has_space(self.journal_bytes(files, bytes))?;
         if !fits {
@@ -118,8 +122,9 @@ impl Data {
         Ok(fits)
     }
 
-    /// Starts the registration of the files that may be new; see env/file/inodes.rs.  That also
-    /// removes the journals, whose contents a checkpoint would outdate.
+    /// On OpenBSD, starts the sync(2) without which fsck(8) could discard new files
+    /// (env/file/inodes.rs), and returns a ticket to wait for.  That also removes the journals of
+    /// new files, whose contents a checkpoint would outdate.
     pub(in crate::store) fn register(&self, dirty: &DirtyFiles) -> io::Result<Ticket> {
         if dirty.dirs.is_empty() && !inodes::has_journal(&self.dir) {
             Ok(Ticket::default())
@@ -128,7 +133,8 @@ impl Data {
         }
     }
 
-    /// The rest of `sync`, once the ticket from `register` is complete.
+    /// Syncs the `dirty` files and directories.  New files are safe from OpenBSD's fsck(8) only if
+    /// the ticket from `register` is complete.
     #[allow(clippy::disallowed_methods, reason = "one flush for all files")]
     pub(in crate::store) fn sync_registered(&self, dirty: &DirtyFiles) -> io::Result<()> {
         // On a copy-on-write file system, syncfs(2) also updates the count of free space.

@@ -44,6 +44,7 @@ pub struct Baseline {
 }
 
 impl Baseline {
+    /// Reads the saved baseline; None if the file is missing or fails its checksum.
     pub fn load(dir: &Path) -> Option<Baseline> {
         let mut bytes = [0; LEN];
         let file = File::open(dir.join(FILE)).ok()?;

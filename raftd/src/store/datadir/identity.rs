@@ -233,7 +233,8 @@ pub(crate) fn load(dir: &Path) -> Result<StoreIdentity, StoreError> {
     Ok(found)
 }
 
-/// Reads the identity file and checks it as `claim` describes.  Migrates an older format.
+/// Reads the identity file, migrates an older format, and saves any change of the identity.  Unless
+/// `cluster` is empty, fails if the directory belongs to another cluster or node.
 fn check(dir: &Path, cluster: &str, node: NodeId) -> Result<StoreIdentity, StoreError> {
     let found = load(dir)?;
     let identity = configured(dir, &found, cluster, node)?;
@@ -255,7 +256,9 @@ pub fn inspect(
     exists.then(read).transpose()
 }
 
-/// The identity that `found` has once the directory is opened for `cluster` and `node`.
+/// Returns the identity `found` as it is once the directory is opened: in a current format and, if
+/// it was unused, assigned to `cluster` and `node`.  Unless `cluster` is empty, fails if the
+/// directory belongs to another cluster or node.
 fn configured(
     dir: &Path,
     found: &StoreIdentity,

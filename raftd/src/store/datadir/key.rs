@@ -65,7 +65,8 @@ pub fn generate() -> io::Result<Vec<u8>> {
     Ok(pair.as_ref().to_vec())
 }
 
-/// One file has both parts, so that no crash leaves a key without its lineage.
+/// Durably stores the key pair and its lineage, the proof that it has succeeded the node's earlier
+/// keys.  One file has both, so that no crash leaves a key without its lineage.
 pub fn save(dir: &Path, pkcs8: &[u8], lineage: &[u8]) -> io::Result<()> {
     file::replace(dir, NAME, 0o600, &[pkcs8, lineage].concat())
 }

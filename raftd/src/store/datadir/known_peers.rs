@@ -125,6 +125,8 @@ impl KnownPeers {
         peers.iter().map(|(node, p)| (*node, p.store)).collect()
     }
 
+    /// The public key that `node` must have: the pinned one or, after a rekey, its latest
+    /// successor.
     pub fn key_of(&self, node: NodeId) -> Option<PublicKey> {
         self.current_key(self.peers.lock().get(&node)?)
     }
@@ -298,6 +300,8 @@ impl KnownPeers {
         Ok(PinResult::Pinned)
     }
 
+    /// Durably writes `peers` to the file, then updates the copy of their keys that `is_revoked`
+    /// reads.
     fn save(&self, peers: &BTreeMap<NodeId, KnownPeer>) -> io::Result<()> {
         let mut text = String::new();
         for (node, peer) in peers {

@@ -50,7 +50,8 @@ impl Lineage {
         (self.0.len() / LINK_LEN) as u8
     }
 
-    /// The lineage of the key `next`, if this is the lineage of the key pair `pkcs8`.
+    /// Returns this lineage with one more link, in which the current key pair `pkcs8` signs its
+    /// successor `next`.
     pub fn extended(&self, pkcs8: &[u8], next: PublicKey) -> io::Result<Lineage> {
         let mut bytes = self.0.clone();
         bytes.extend(key::public(pkcs8)?.0);

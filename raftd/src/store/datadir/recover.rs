@@ -71,7 +71,8 @@ impl Store {
     }
 }
 
-/// Whether a peer's forced recovery has excluded this node.  A pending one here clears that.
+/// Whether a peer's forced recovery has excluded this node.  If this node has a forced recovery of
+/// its own pending, removes that marker instead and returns false.
 pub fn is_expelled(dir: &Path) -> io::Result<bool> {
     let is_expelled = dir.join(EXPELLED).try_exists()?;
     if is_expelled && dir.join(NAME).exists() {

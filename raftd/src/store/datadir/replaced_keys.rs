@@ -53,6 +53,8 @@ struct Claim {
 }
 
 impl State {
+    /// The latest successor of `key` by the replacements that are committed or this node's own;
+    /// `key` itself if there is none.
     fn last_certain(&self, key: PublicKey) -> PublicKey {
         let line = successors(Some(key.0), |old| self.certain.get(old).copied());
         // The limit ends a cycle, which only a faulty peer can cause.
@@ -60,6 +62,7 @@ impl State {
         last.map_or(key, PublicKey)
     }
 
+    /// The key that has replaced `old` according to a peer's handshake, which is not committed yet.
     fn claimed_successor(&self, old: PublicKey) -> Option<PublicKey> {
         let claim = self.claims.iter().find(|c| c.earlier.contains(&old));
         claim.map(|claim| claim.key)
@@ -79,6 +82,7 @@ impl ReplacedKeys {
         checked::save(dir, NAME, &certain)
     }
 
+    /// Whether `key` was replaced, be it only according to a peer's handshake.
     pub fn contains(&self, key: PublicKey) -> bool {
         let state = self.0.lock();
         state.certain.contains_key(&key.0) || state.claimed_successor(key).is_some()
@@ -98,8 +102,10 @@ impl ReplacedKeys {
         state.certain.insert(old.0, new.0) != Some(new.0)
     }
 
-    /// Notes that the member with the `pinned` key uses `key`, if `lineage` proves that.  Without
-    /// `overrides`, a key that conflicts with an existing claim is ignored.
+    /// Notes, in memory only, that the member with the `pinned` key now uses `key`, if the
+    /// signatures in `lineage` prove that.  A thief of the old key can sign too, so a key that
+    /// conflicts with one learned earlier is ignored unless it `overrides`: the peer answered at
+    /// the member's address.
     pub fn learn(&self, pinned: PublicKey, key: PublicKey, lineage: &Lineage, overrides: bool) {
         let first = self.0.lock().last_certain(pinned);
         let earlier = if key == first {

@@ -85,7 +85,8 @@ impl ResyncHistory {
     }
 }
 
-/// Whether a resync may have changed any backing file.  Older releases leave no history.
+/// Whether a resync may have changed any backing file; true if that cannot be checked.  Older
+/// releases leave no history.
 pub(in crate::store) fn exists(dir: &Path) -> bool {
     dir.join(HISTORY).try_exists().unwrap_or(true)
 }

@@ -59,6 +59,8 @@ pub struct Progress {
 }
 
 impl Progress {
+    /// Reads the saved progress of the scrub.  A missing or damaged part gets its default, which
+    /// only makes the scrub repeat work or report no completed pass.
     pub fn load(dir: &Path) -> Progress {
         let Ok(file) = File::open(dir.join(FILE)) else {
             return Progress::default();
@@ -93,6 +95,8 @@ impl Progress {
         bytes
     }
 
+    /// None unless `bytes` are intact: encoding the result again must reproduce them and their
+    /// checksum.
     fn decode(bytes: &[u8]) -> Option<Progress> {
         let mut take = ByteReader(bytes);
         let began = take.u64()?;
@@ -115,6 +119,7 @@ fn encode_end(time: i64) -> Vec<u8> {
     [&time[..], &crc32c(&time).to_le_bytes()].concat()
 }
 
+/// The time at which the last complete pass of the scrub ended; None if its checksum is wrong.
 fn decode_end(bytes: &[u8]) -> Option<i64> {
     let time = i64::from_le_bytes(*bytes.first_chunk()?);
     (encode_end(time) == bytes).then_some(time)

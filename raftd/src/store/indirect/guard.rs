@@ -66,6 +66,8 @@ impl IndirectWrites {
         (!state.locked.contains_key(&ino)).then(|| self.guard(&mut state, ino))
     }
 
+    /// Marks the file as locked, and returns its guard.  The caller has checked that it was
+    /// unlocked.
     fn guard(&self, state: &mut IndirectState, ino: InodeNo) -> FileGuard<'_> {
         state.locked.insert(ino, Instant::now());
         FileGuard {
@@ -115,8 +117,9 @@ impl FileGuard<'_> {
         self.copy(file, &self.ranges(bytes))
     }
 
-    /// Writes `bytes`, except parts that indirect writes have put there; returns their length.
-    /// Ranges with other data are copied out first, as are the next applied ones, to save syncs.
+    /// Writes `bytes`, but skips the parts that the log has already put there (indirect writes),
+    /// and returns the skipped length.  Other log payloads in the way are copied out first,
+    /// together with the applied ones that follow, to save syncs.
     pub fn write(&self, file: &File, offset: u64, bytes: &[u8]) -> io::Result<u64> {
         let end = offset + bytes.len() as u64;
         let part = |at: Range<u64>| {
@@ -149,8 +152,8 @@ impl FileGuard<'_> {
         Ok(found)
     }
 
-    /// Overwrites corrupt data.  Ranges of applied entries should hold these same bytes, so they
-    /// are repaired too; those of unapplied entries are copied out first.
+    /// Overwrites corrupt data.  Log payloads stored there for applied entries should hold these
+    /// same bytes, so they are repaired too; those of unapplied entries are copied out first.
     pub fn repair(&self, file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut ranges = self.ranges(offset..offset + bytes.len() as u64);
         ranges.retain(|range| self.is_unapplied(range));
@@ -223,15 +226,17 @@ impl FileGuard<'_> {
         fs::remove_file(path)
     }
 
-    /// Starts a sweep by forgetting the ranges.  False if one is needed or the file is not marked.
+    /// Starts the cleanup of a file to which the log has written payloads, by forgetting their
+    /// ranges.  False if the log still needs one, or the file has no marker and so needs no
+    /// cleanup.
     pub fn begin_sweep(&self) -> bool {
         let mut state = self.indirect.state.lock();
         let idle = state.marked.get_mut(&self.ino).filter(|m| m.is_idle());
         idle.map(|marked| marked.ranges.clear()).is_some()
     }
 
-    /// Removes the marker, unless the log has written to the file since `begin_sweep`.  The file
-    /// must have been durably truncated.
+    /// Removes the marker which says that the file may be longer than its inode, unless the log has
+    /// written to the file since `begin_sweep`.  The file must have been durably truncated.
     pub fn end_sweep(&self) -> io::Result<()> {
         let mut state = self.indirect.state.lock();
         if state

@@ -184,6 +184,7 @@ impl IndirectWrites {
         }
     }
 
+    /// Lets the log write large appends straight to their backing files from now on.
     pub(super) fn allow(&self) {
         self.is_allowed.store(true, Ordering::Relaxed);
     }
@@ -193,11 +194,15 @@ impl IndirectWrites {
         self.applied.store(index, Ordering::Relaxed);
     }
 
+    /// Notes that all entries up to `index` have reached the backing files.  Never lowers that
+    /// index, because workers may report out of order.
     pub(super) fn raise_applied(&self, index: u64) {
         self.applied.fetch_max(index, Ordering::Relaxed);
     }
 
-    /// Notes the backing file of an inode: at startup, and when apply has written or emptied it.
+    /// Remembers that inode `ino` has the backing file `file`, if their numbers differ, so that the
+    /// log can find it without the metadata.  Called at startup, and when apply has written or
+    /// emptied the file.  The table is bounded: a wrong guess only wastes a write.
     pub(super) fn note_file(&self, ino: InodeNo, file: InodeNo) {
         if file != ino {
             let files = &mut self.state.lock().other_files;
@@ -309,8 +314,9 @@ impl IndirectWrites {
         Ok((file, dirs))
     }
 
-    /// Whether the marker and the backing file survive fsck(8).  The first call requests that.  The
-    /// log must not wait for it, so on OpenBSD the first appends go into the segment.
+    /// Whether the backing file and its marker would survive OpenBSD's fsck(8), which takes a
+    /// sync(2).  The first call requests that.  The log must not wait for it, so on OpenBSD the
+    /// first appends go into the segment.
     fn is_registered(&self, ino: InodeNo) -> io::Result<bool> {
         let earlier = self
             .state

@@ -207,6 +207,8 @@ impl IndirectRanges {
     }
 }
 
+/// Fills `buf` from the file at `path`.  A missing or short file is InvalidData, since part of a
+/// log payload is then lost.
 fn read(path: &Path, buf: &mut [u8], offset: u64) -> io::Result<()> {
     let got = match open_retrying(OpenOptions::new().read(true), path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => 0,

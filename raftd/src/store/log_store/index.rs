@@ -62,6 +62,7 @@ impl EntryRange {
         self.end += 1;
     }
 
+    /// Removes the entries from index `from` on, and the sampled offsets of those.
     pub fn truncate(&mut self, from: u64) {
         self.end = self.end.min(from);
         let left = self.end.saturating_sub(self.first);
@@ -137,6 +138,7 @@ impl LogIndex {
         self.first == self.next
     }
 
+    /// The index of the oldest entry or, if all are purged, of the next one.
     pub fn first_index(&self) -> u64 {
         match (&self.purged, self.is_empty()) {
             (Some(purged), true) => purged.index + 1,
@@ -144,6 +146,8 @@ impl LogIndex {
         }
     }
 
+    /// The log ID of entry `index`, with the leader that wrote it; None if the log does not have
+    /// it.
     pub fn log_id(&self, index: u64) -> Option<LogId> {
         let later = self.leaders.partition_point(|(first, _)| *first <= index);
         let (_, leader) = self.leaders.get(later.checked_sub(1)?)?;
@@ -170,6 +174,7 @@ impl LogIndex {
         }
     }
 
+    /// The ID of the last entry, or of the last purged one if the log is empty.
     pub fn last(&self) -> Option<LogId> {
         match self.next.checked_sub(1) {
             Some(last) if !self.is_empty() => self.log_id(last),

@@ -151,6 +151,7 @@ impl LogStore {
         receiver.recv().map_err(io::Error::other)?
     }
 
+    /// The state of the log as it was found at startup.
     pub fn recovered(&self) -> &Recovered {
         &self.recovered
     }
@@ -183,7 +184,7 @@ impl LogStore {
         })
     }
 
-    /// See `Wal::flush_time`.
+    /// How long the last write and sync of the log has taken.
     pub fn flush_time(&self) -> Duration {
         self.wal.flush_time()
     }
@@ -198,7 +199,7 @@ impl LogStore {
         self.wal.bytes()
     }
 
-    /// See `Wal::is_marked`.
+    /// Whether all appended records are durable, and a durability marker on disk says so.
     pub fn is_marked(&self) -> bool {
         self.wal.is_marked()
     }
@@ -217,7 +218,8 @@ impl LogStore {
         self.wal.account()
     }
 
-    /// See `Wal::remove_spare`.
+    /// Removes a spare segment to free disk space; false if none can go.  The spare that is kept
+    /// for recovery goes only with `even_last`.
     pub(super) fn remove_spare(&self, even_last: bool) -> bool {
         self.wal.remove_spare(even_last)
     }
@@ -319,6 +321,8 @@ impl LogShared {
         wal.push(records)
     }
 
+    /// Removes the entries from index `from` on, and queues a record of that for the WAL.  Fails if
+    /// one of them is already applied.
     fn truncate(&self, wal: &Wal, from: u64) -> io::Result<()> {
         let mut log_index = self.lock();
         if from >= log_index.next {
@@ -332,6 +336,8 @@ impl LogShared {
         wal.push(vec![Record::new(Kind::Truncate, from, Vec::new())])
     }
 
+    /// Removes the entries up to and including `id`, and queues a record of that for the WAL.
+    /// Fails if the last checkpoint does not cover them.
     fn purge(&self, wal: &Wal, id: LogId) -> io::Result<()> {
         let mut log_index = self.lock();
         if log_index.purged >= Some(id) {
@@ -396,6 +402,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
+    /// Does not wait for the disk: the commit index is written with the next records or marker.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         self.shared.lock().committed = committed;
         self.wal.set_committed(encode(&committed)?);
@@ -438,7 +445,8 @@ fn payload(entry: &Entry) -> Option<&Payload> {
     }
 }
 
-/// The WAL record of an entry.  That of a large write names the target of an indirect write.
+/// Builds the WAL record of an entry.  For a large write it also names the file and offset, so that
+/// the WAL may put the payload straight there (an indirect write).
 fn record(entry: &Entry) -> io::Result<Record> {
     let mut record = Record::new(Kind::Entry, entry.log_id.index, encode(entry)?);
     if let EntryPayload::Normal(cmd) = &entry.payload {

@@ -32,6 +32,7 @@ pub(super) struct Progress {
     applied: Option<u64>,
 }
 
+/// Fails unless the condition `holds`, with a message that names the `step` and its `violation`.
 fn require(holds: bool, step: &str, index: u64, violation: &str) -> io::Result<()> {
     let error = || io::Error::other(format!("out of order: {step} entry {index}: {violation}"));
     holds.then_some(()).ok_or_else(error)

@@ -162,6 +162,8 @@ impl EntryStream {
         })
     }
 
+    /// If the stream reads for a leader, fails once the saved vote is no longer that leader's
+    /// committed vote: another leader may have replaced the entries.
     fn check_leader(&self) -> Result<(), StreamError> {
         let Some(leader) = self.leader else {
             return Ok(());
@@ -172,6 +174,7 @@ impl EntryStream {
         }
     }
 
+    /// The next entry, from a new batch if necessary; None at the end of the range.
     async fn next(&mut self) -> Result<Option<Entry>, StreamError> {
         if self.batch.len() == 0 && !self.range.is_empty() {
             self.check_leader()?;

@@ -264,7 +264,8 @@ impl DamagedLog {
         flush()
     }
 
-    /// Copies the marker files of indirect writes to the log in `dir`.
+    /// Copies to the log in `dir` the marker files which say that a backing file may be longer than
+    /// its inode, because the log has written payloads to it.
     pub fn copy_marks(&self, dir: &Path) -> io::Result<()> {
         for entry in read_dir(&self.dir)? {
             let name = entry?.file_name();

@@ -165,12 +165,12 @@ impl Database {
         Ok(meta)
     }
 
-    /// Whether `lost` covers all replicated records that are missing.
+    /// Whether every missing replicated record lies in a key range that `lost` lists.
     pub fn is_loss_known(&self) -> bool {
         self.is_complete || self.lost().intersects(SHARED, b"")
     }
 
-    /// The subdirectory in which LMDB can safely read this candidate, if there is one.
+    /// The subdirectory of this database, if LMDB can safely read it there without a repaired copy.
     pub fn in_place(&self) -> Option<&'static str> {
         let (name, pages, _) = self.source.as_ref()?;
         (self.is_current && !pages.has_bad_sizes()).then_some(name)

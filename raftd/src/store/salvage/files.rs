@@ -88,6 +88,7 @@ impl Salvage<'_> {
         Ok(highest)
     }
 
+    /// Opens a backing file for reading, and also returns its length.
     pub(super) fn open(&self, ino: InodeNo) -> io::Result<(File, u64)> {
         let file = File::from(self.data.open_read(ino)?);
         let len = file.metadata()?.len();

@@ -67,6 +67,7 @@ fn report_name(number: u32) -> String {
 pub struct Stage<'a>(&'a Path);
 
 impl Stage<'_> {
+    /// Creates empty staging directories for a salvage in `dir`, in place of any earlier ones.
     pub fn new(dir: &Path) -> io::Result<Stage<'_>> {
         let stage = Stage(dir);
         stage.discard()?;
@@ -129,6 +130,7 @@ impl Stage<'_> {
     }
 }
 
+/// The text of the marker file of a salvage in progress; None if there is none.
 fn mark(dir: &Path) -> io::Result<Option<String>> {
     file::read_optional(&dir.join(MARK)).map_err(|e| with_context(MARK, &e))
 }

@@ -234,8 +234,8 @@ fn lock(dir: &Path) -> Outcome<Option<Flock<File>>> {
     }
 }
 
-/// Notes a change that is not known to be committed: its inodes or, if no listing has any of them,
-/// a remark.
+/// Adds to `inodes` those that a change touches which is not known to be committed.  A name that is
+/// gone from the root directory appears in no listing, so it gets a remark in `notes`.
 fn note_uncertain(meta: &Meta, change: &Change, inodes: &mut HashSet<InodeNo>, notes: &mut Notes) {
     match change {
         Change::Inode { ino, .. } => inodes.extend([*ino]),
@@ -259,6 +259,8 @@ struct Scratch<'a> {
 }
 
 impl Scratch<'_> {
+    /// Creates the staging directory for a copy of the database.  Fails on a nearly full disk,
+    /// where LMDB would die by a signal.
     fn create(&mut self) -> io::Result<()> {
         if Disk::of(self.dir)?.free < FREE_MIN {
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
@@ -292,6 +294,7 @@ impl Drop for Scratch<'_> {
     }
 }
 
+/// Turns a failure to write the temporary copy of the database into advice for the administrator.
 fn no_scratch(e: impl Display) -> Box<dyn Error> {
     let advice = "copy the directory to a writable file system with free space, and export that";
     format!(

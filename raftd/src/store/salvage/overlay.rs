@@ -245,6 +245,8 @@ impl DataOverlay {
         Ok(Some(bytes))
     }
 
+    /// The data of one operation of a log entry; None if there is no such operation.  The payloads
+    /// of the last entry are cached, because one entry can hold many writes.
     fn payload(&self, log: &DamagedLog, id: PayloadId) -> io::Result<Option<Bytes>> {
         let (index, payloads) = &mut *self.cached.borrow_mut();
         if *index != id.index {

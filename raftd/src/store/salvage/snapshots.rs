@@ -125,7 +125,8 @@ impl Salvage<'_> {
         Ok(ids)
     }
 
-    /// Whether there is a copy that a lost entry has made.
+    /// Whether a lost log entry has copied data for a snapshot.  It has then overwritten some file,
+    /// and it is unknown which.
     fn has_later_copy(&self) -> MetaResult<bool> {
         for ino in backing_files(self.data) {
             let ino = ino?;

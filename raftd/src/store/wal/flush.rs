@@ -309,6 +309,7 @@ impl Flusher {
         self.put(Kind::Mark, 0, &mark.encode());
     }
 
+    /// Adds a record to the group in memory, and advances the offset and the chain checksum.
     fn put(&mut self, kind: Kind, index: u64, body: &[u8]) {
         let salt = self.segment.salt();
         put(&mut self.copied, salt, &mut self.chain, kind, index, body);
@@ -421,6 +422,7 @@ impl Flusher {
         with_context(format_args!("{}: {what}", self.segment), &err)
     }
 
+    /// Makes the current segment durable.  Tests can make this fail after `syncs_left` calls.
     fn sync(&mut self) -> io::Result<()> {
         if let Some(left) = &mut self.syncs_left {
             let failure = || io::Error::other("injected failure");

@@ -139,6 +139,7 @@ pub enum WalError {
 }
 
 impl WalError {
+    /// Whether the log is corrupt or unreadable.  A record of a newer version is not damage.
     pub fn is_damage(&self) -> bool {
         match self {
             WalError::Io(e) => e.kind() == io::ErrorKind::InvalidData,
@@ -406,6 +407,7 @@ impl Wal {
         })
     }
 
+    /// The most bytes that an entry and its payload can take.
     pub fn entry_max(&self) -> usize {
         self.entry_max
     }
@@ -457,6 +459,8 @@ impl Wal {
         self.shared.counters.queued.load(Ordering::Relaxed)
     }
 
+    /// Estimates the disk space for the new segments that `bytes` of entries need, if the log is
+    /// compacted at `peak` bytes.  The rest of the current segment and surplus spares cost nothing.
     pub fn growth(&self, bytes: u64, peak: u64) -> u64 {
         let filled = &self.shared.counters.filled;
         let size = self.segment_size;
@@ -475,6 +479,7 @@ impl Wal {
         self.stats().segments * self.segment_size
     }
 
+    /// Disk space that the log is about to take for its minimum of spare segments.
     pub fn unallocated(&self) -> u64 {
         self.pool.unallocated()
     }

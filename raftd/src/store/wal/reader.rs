@@ -160,6 +160,7 @@ impl<'a> SegmentCursor<'a> {
         Ok(self.buf.get(from..from + len))
     }
 
+    /// The record header at offset `at`, if it is well-formed.  Its checksums are not verified.
     fn head(&mut self, at: u64) -> io::Result<Option<RecordHeader>> {
         let salt = self.segment.salt();
         let bytes = self.get(at, HEADER_LEN)?;
@@ -210,6 +211,8 @@ impl<'a> SegmentCursor<'a> {
         Ok(None)
     }
 
+    /// The durability marker at offset `at`, if there is an intact one that names this offset as
+    /// its own.
     fn mark(&mut self, at: u64) -> io::Result<Option<Mark>> {
         let magic = MAGIC.to_le_bytes();
         if self.get(at, magic.len())? != Some(&magic[..]) {

@@ -100,6 +100,7 @@ pub(super) fn record_len(body: usize) -> usize {
     HEADER_LEN + align(body)
 }
 
+/// Appends the zeros that follow a body of `body` bytes, so that the next record is aligned.
 pub(super) fn pad(out: &mut Vec<u8>, body: usize) {
     out.resize(out.len() + align(body) - body, 0);
 }

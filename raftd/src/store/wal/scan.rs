@@ -159,6 +159,7 @@ fn salt(bytes: &[u8], id: SegmentId) -> Option<u64> {
     })
 }
 
+/// The body of the record at offset `at`, if it is complete and its checksum matches.
 fn body<'a>(bytes: &'a [u8], at: usize, head: &RecordHeader) -> Option<&'a [u8]> {
     let body = bytes.get(at + HEADER_LEN..)?.get(..head.len as usize)?;
     (crc32c::crc32c(body) == head.crc).then_some(body)

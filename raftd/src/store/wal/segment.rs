@@ -110,6 +110,7 @@ impl Segment {
         read
     }
 
+    /// Marks the whole log as damaged, so that raftd can set it aside (`Store::quarantine_wal`).
     pub fn note_damage(&self) {
         if let Some(pool) = self.pool.upgrade() {
             pool.damaged.store(true, Ordering::Relaxed);
@@ -150,6 +151,7 @@ impl ReadFiles {
         self.dir.join(id.to_string())
     }
 
+    /// The open file of a segment, which becomes the most recently used.  Opens it if necessary.
     fn get(&self, id: SegmentId) -> io::Result<Arc<File>> {
         let mut open = self.open.lock();
         let at = open.iter().position(|(of, _)| *of == id);
@@ -250,6 +252,8 @@ impl SegmentPool {
         Ok(found)
     }
 
+    /// Reads the header of segment file `id`, and classifies the file as valid, half recycled or
+    /// bad.
     fn open(self: &Arc<SegmentPool>, id: SegmentId) -> io::Result<SegmentFile> {
         let file = File::open(self.files.path(id))?;
         let len = file.metadata()?.len();
@@ -395,7 +399,8 @@ impl SegmentPool {
         available.unwrap_or(size) >= size
     }
 
-    /// `Account::log_allowance` in files, for a log that now has `live` segments.
+    /// How many segment files the log may have without taking disk space that is promised to files,
+    /// given its `live` segments now; usize::MAX if there is no limit.
     pub fn files_allowed(&self, live: usize) -> usize {
         let spares = self.spares.lock();
         let bytes = (live + spares.ready.len() + spares.free.len()) as u64 * self.size;
@@ -408,7 +413,8 @@ impl SegmentPool {
         })
     }
 
-    /// Whether jobs need the space of a free file, and the log can continue without it.
+    /// Whether a freed segment file should be removed rather than recycled: queued file changes
+    /// need its space, and the log can continue without it.
     fn must_shrink(&self, shared: &WalShared) -> bool {
         let ready = self.ready();
         let live = shared.counters.segments.load(Ordering::Relaxed) as usize;
@@ -417,6 +423,8 @@ impl SegmentPool {
             && self.account.is_overdrawn(|| Disk::of(&self.files.dir))
     }
 
+    /// Whether the spare thread must act at once: too few spares are ready, or a file can be
+    /// recycled.
     fn has_work(&self, spares: &Spares) -> bool {
         spares.ready.len() < self.wanted.min(SPARES_MIN) || !spares.free.is_empty()
     }
@@ -487,7 +495,7 @@ impl SegmentPool {
         Ok(())
     }
 
-    /// Removes the newest spare, if there are more than `kept` returns.
+    /// Removes the newest spare, if there are more than `kept` returns.  Returns whether it did.
     pub fn remove_spare(&self, kept: impl FnOnce() -> usize) -> bool {
         let _changing = self.changing.lock();
         let kept = kept();
@@ -503,6 +511,8 @@ impl SegmentPool {
         is_removed
     }
 
+    /// Unlinks a segment file.  `is_removing` meanwhile tells a measurement of the disk that the
+    /// free space is about to rise.
     pub fn remove(&self, id: SegmentId) -> io::Result<()> {
         self.removing.store(true, Ordering::SeqCst);
         let removed = fs::remove_file(self.files.path(id));
@@ -583,6 +593,7 @@ impl SegmentPool {
     }
 }
 
+/// The number of spare segments of `size` bytes to keep: fewer on a small disk.
 fn wanted(dir: &Path, size: u64) -> io::Result<usize> {
     let share = usize::try_from(Disk::of(dir)?.all / SPARES_SHARE / size.max(1)).unwrap_or(SPARES);
     Ok(share.clamp(KEPT + 1, SPARES))

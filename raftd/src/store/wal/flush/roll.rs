@@ -31,8 +31,9 @@ const CHECKPOINT_POLL: Duration = Duration::from_millis(20);
 const CHECKPOINT_GRACE: Duration = Duration::from_secs(2);
 
 impl Flusher {
-    /// Whether a checkpoint must come before the next segment, because the part of the log that only
-    /// a checkpoint frees would take promised space.  Requests that checkpoint one segment early.
+    /// Whether the log must wait for a checkpoint before it takes another segment, because the
+    /// entries since the last one would take disk space that is promised to files.  Also requests
+    /// that checkpoint, one segment early.
     fn must_await_checkpoint(&self) -> bool {
         let Some((checkpoint, committed)) = self.index.progress() else {
             return false;
@@ -51,8 +52,8 @@ impl Flusher {
         needed > allowed && first <= committed
     }
 
-    /// Waits for a spare beyond the KEPT ones, and for a checkpoint if necessary.  Meanwhile writes
-    /// purges, to free some, and votes.
+    /// Waits for a spare segment other than the one kept for recovery, and for a checkpoint if
+    /// necessary.  Meanwhile writes queued purges, which free segments, and votes.
     fn wait_for_segment(&mut self) -> io::Result<Spare> {
         self.mark_and_retire()?;
         let shared = self.shared.clone();
@@ -95,8 +96,9 @@ impl Flusher {
         }
     }
 
-    /// While the log waits for a segment: writes the pending records from position `from` on that
-    /// `can_overtake` into the RESERVE of the current one.
+    /// While the log waits for a segment: writes purges and votes ahead of the other pending
+    /// records, into the reserved end of the current segment.  The first `from` records were
+    /// examined before.
     fn write_ahead_of_queue(&mut self, from: usize) -> io::Result<()> {
         let mut overtaking = Vec::new();
         let mut size = MARK;
