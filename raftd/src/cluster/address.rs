@@ -28,8 +28,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 pub(super) const LISTEN_ON_IPV6: &str = "set \"listen on ::\" in dfsd.conf, and run dfsctl restart";
 
-/// The advice to record `addr` for `node`.  A wildcard gives only the port, which the command needs
-/// too: it would otherwise record the default.
+/// The text that tells the user to record `addr` for `node` with dfsctl address.  A wildcard `addr`
+/// gives only the port, which the command needs too: it would otherwise record the default.
 pub(super) fn advise(node: NodeId, addr: SocketAddr) -> String {
     let ip = addr.ip();
     let port = addr.port();
@@ -57,7 +57,8 @@ fn check_unicast(addr: SocketAddr) -> Result<(), String> {
     ))
 }
 
-/// Checks the address of this node as the first member of a cluster.
+/// Checks `addr` for dfsctl init: fails if this node certainly cannot be reached there.  If it only
+/// fails to reach itself there, adds to `warnings`, because NAT may forward that address.
 pub(super) async fn check_first(
     consensus: &Consensus,
     conf: &Conf,

@@ -48,7 +48,8 @@ pub(super) async fn sync(consensus: &Consensus) -> Result<(), String> {
     })
 }
 
-/// Serves dfsctl leave: returns Ok once this node has lost its vote, and so can stop.
+/// Serves dfsctl leave: marks this node as leaving in the member table.  Returns Ok once it has
+/// lost its vote, and so can stop.
 pub async fn leave(consensus: &Consensus, delegations: &Delegations) -> Result<(), String> {
     let node = consensus.id();
     if has_left(consensus) {
@@ -164,6 +165,7 @@ pub async fn set_voter(consensus: &Consensus, node: NodeId, votes: bool) -> Resu
     wait_until(|| is_voter(&consensus.metrics(), node) == votes).await
 }
 
+/// Serves dfsctl address: checks `addr`, and commits it as the address of member `node`.
 pub async fn set_address(
     consensus: &Consensus,
     node: NodeId,

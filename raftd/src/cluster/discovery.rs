@@ -209,6 +209,7 @@ impl SourceTask {
         }
     }
 
+    /// Reports a failed query.  The previous addresses stay.
     fn fail(&self, error: String) {
         self.result.send_modify(|result| result.error = Some(error));
     }
@@ -262,6 +263,7 @@ impl SourceTask {
                         None => log_debug!("multicast group {group}: {from} is not a member: ignored"),
                         Some((_, _, true, nonce)) if answered.elapsed() >= REPLY_INTERVAL => {
                             answered = Instant::now();
+                            // A reply.  If it is lost, the next search asks again.
                             let _ = send(false, nonce).await;
                         }
                         Some((node, mut addr, false, nonce)) if nonce == sent_nonce => {

@@ -28,7 +28,7 @@ const WITNESS_SPACE: u64 = 4 << 30;
 /// A loss of less than this part of the free space gets no warning: equal disks differ a little.
 const SHRINK_SHARE: u64 = 5;
 
-/// On a member: the size of the file system.
+/// On a member: the sizes of the file system, which a joining node compares with its disk.
 pub(super) fn space_needed(store: &Store) -> MetaResult<SpaceNeeded> {
     let metadata = store.meta().space()?.used();
     let meta = store.meta().read();

@@ -102,6 +102,8 @@ impl Health {
         self.update_candidacy(raft, |candidacy| candidacy.is_stopping = true);
     }
 
+    /// Applies `change` to the conditions for standing for election, and then switches openraft's
+    /// elections on or off to match them.
     fn update_candidacy(&self, raft: &Raft, change: impl FnOnce(&mut Candidacy)) {
         let mut candidacy = self.candidacy.lock();
         let before = *candidacy;
@@ -127,7 +129,8 @@ struct FlushLag {
 }
 
 impl FlushLag {
-    /// How long an entry that peers have flushed has been waiting for the local flush.
+    /// Records the log indexes that this node (`flushed`) and its peers have flushed.  Returns the
+    /// lag: how long an entry that peers have flushed has been waiting for the local flush.
     fn update(&mut self, flushed: u64, by_peers: u64, now: Instant) -> Duration {
         if self.behind.is_none_or(|(index, _)| flushed >= index) {
             self.behind = (flushed < by_peers).then_some((by_peers, now));
@@ -139,6 +142,7 @@ impl FlushLag {
         self.lag
     }
 
+    /// Whether the disk is too slow for a leader: the lag is long, or it is shorter but has lasted.
     fn is_slow(&self, now: Instant) -> bool {
         self.lag >= FLUSH_LAG_MAX || self.late_since.is_some_and(|at| now - at >= LASTING_AFTER)
     }
@@ -161,9 +165,10 @@ impl Latency {
         }
     }
 
-    /// Whether this node's latency to a quorum has been much higher than another voter's
-    /// (`is_high_now`) for all of `HIGH_LATENCY_AFTER`.  `traffic` counts bytes exchanged with
-    /// peers.  Bulk traffic would delay any leader, so it restarts a wait that is not over.
+    /// Records a sample, and returns whether this node's latency to a quorum has been much higher
+    /// than another voter's (`is_high_now`) for all of `HIGH_LATENCY_AFTER`.  `traffic` counts
+    /// bytes exchanged with peers.  Bulk traffic would delay any leader, so it restarts a wait that
+    /// is not over.
     fn is_high_latency(&mut self, is_high_now: bool, traffic: u64, now: Instant) -> bool {
         if traffic - self.sample.0 >= BULK {
             self.bulk_at = Some(now);

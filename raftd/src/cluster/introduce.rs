@@ -51,7 +51,8 @@ const RETRY: Duration = Duration::from_secs(1);
 /// A node that has heard from a leader within this time learns of new members from the log.
 const LEADERLESS_AFTER: Duration = Duration::from_secs(2);
 
-/// Task: obtains a chain for this node, then presents it to the members that do not know its key.
+/// Task: obtains a chain of certificates that proves this node's membership, then presents it to
+/// the members that do not know its key.
 pub async fn run(consensus: Consensus) {
     if consensus.store.is_expelled() {
         return;
@@ -91,6 +92,8 @@ fn is_own(consensus: &Consensus, chain: &[Certificate]) -> bool {
     chain.len() <= CHAIN_MAX && last == Some(own)
 }
 
+/// The chain of certificates in the data directory, up to the last one that certifies this node as
+/// it is now.  None if there is no such certificate.
 fn stored_chain(consensus: &Consensus) -> Option<Vec<Certificate>> {
     let mut chain = block_in_place(|| consensus.store.chain());
     // An interrupted dfsctl rekey leaves a certificate for a key that was never used.
@@ -110,12 +113,14 @@ fn is_oldest(consensus: &Consensus) -> bool {
     running.is_empty() && has_leader(consensus)
 }
 
+/// Whether this node has recently heard from a leader, or leads with a valid lease itself.
 fn has_leader(consensus: &Consensus) -> bool {
     consensus.leases.since_leader_contact() < LEADERLESS_AFTER || may_write(&consensus.raft)
 }
 
-/// Returns the stored chain, or else waits for one from a peer.  Asks only after it has applied its
-/// own admission: a replaced node must not reach a stale peer while it lacks its former log.
+/// Returns this node's stored chain of certificates, or else asks the peers until one issues it.
+/// Asks only after this node has applied its own admission: a replaced node must not reach a stale
+/// peer while it lacks its former log.
 async fn obtain_chain(consensus: &Consensus) -> Vec<Certificate> {
     let store = &consensus.store;
     let peers = &consensus.peers;
@@ -152,7 +157,8 @@ pub fn certify(consensus: &Consensus, node: NodeId) -> Option<Vec<Certificate>> 
     extend(consensus, chain, node, &identity).ok()
 }
 
-/// Extends the stored chain, if there is one, to the key that is about to replace this node's.
+/// For dfsctl rekey: appends a certificate for this node's `next` key to its stored chain of
+/// certificates, if it has one.
 pub(super) fn certify_successor(consensus: &Consensus, next: PublicKey) -> io::Result<()> {
     let (Some(chain), Some(mut own)) = (stored_chain(consensus), own_identity(consensus)) else {
         return Ok(());
@@ -162,7 +168,8 @@ pub(super) fn certify_successor(consensus: &Consensus, next: PublicKey) -> io::R
     block_in_place(|| consensus.store.save_chain(&chain))
 }
 
-/// Appends a certificate for `node` to this node's `chain`.
+/// Signs a certificate for `node` and appends it to this node's `chain`, of which only the last
+/// `CHAIN_MAX` certificates are returned.
 fn extend(
     consensus: &Consensus,
     mut chain: Vec<Certificate>,
@@ -182,7 +189,8 @@ fn extend(
     Ok(chain.split_off(chain.len().saturating_sub(CHAIN_MAX)))
 }
 
-/// Presents `chain` and this node's address to the member `node`.
+/// Presents this node's `chain` of certificates and its address to the member `node`, so that the
+/// member accepts this node's key.  Does nothing if either address is unknown.
 async fn introduce(consensus: &Consensus, node: NodeId, chain: &[Certificate]) -> io::Result<()> {
     let peers = &consensus.peers;
     let own = own_identity(consensus).map(|own| own.addr);

@@ -158,6 +158,7 @@ impl Refusal {
         }
     }
 
+    /// The message that tells the joining node of this refusal.
     fn reply(self) -> PeerMsg {
         let text = match self {
             Refusal::Denied(denied) => return PeerMsg::JoinRep(Err(denied)),
@@ -263,7 +264,8 @@ pub(super) fn min_new_id(consensus: &Consensus, conf: &Conf) -> NodeId {
     NodeId(last.map_or(1, |last| last.0 + 1))
 }
 
-/// The reply for a new member, which is the newest one whose identity `matches`.
+/// The reply to a node that has joined or rejoined: its ID, its role and all members.  That node is
+/// the newest entry in the member table whose identity `matches`.
 pub(super) fn join_reply(
     consensus: &Consensus,
     matches: impl Fn(&Identity) -> bool,
@@ -377,6 +379,7 @@ async fn request_join(
     }
 }
 
+/// Reads the next message of the token's issuer.  An issuer that hangs up has refused the request.
 async fn read_reply(conn: &mut Conn) -> io::Result<PeerMsg> {
     match timeout(2 * TIMEOUT, conn.reader.read()).await?? {
         Some((_, reply)) => Ok(reply),

@@ -63,7 +63,8 @@ pub(super) fn is_departing(member: &Member) -> bool {
     matches!(member.role, MemberRole::Leaving | MemberRole::Removed)
 }
 
-/// Whether `other`, an entry with a different node ID, is the one under which `member` rejoins.
+/// Whether `other`, an entry with a different node ID, is the one under which `member` rejoins.  A
+/// node that has lost its Raft state gets a new ID, but keeps its key.
 pub(super) fn rejoins_as(member: &Member, other: &Member) -> bool {
     other.identity.key == member.identity.key && !is_departing(other)
 }
@@ -71,6 +72,7 @@ pub(super) fn rejoins_as(member: &Member, other: &Member) -> bool {
 /// Whether a session of `node` holds locks.  Such a node must not be removed until its lease has
 /// expired (session/expiry.rs): if it is only partitioned, it still relies on them.
 pub fn has_locks(consensus: &Consensus, node: NodeId) -> bool {
+    // If the sessions cannot be read, assume that there are locks.
     let Ok(mut sessions) = expiry::sessions(&consensus.store).map(Vec::into_iter) else {
         return true;
     };
@@ -96,7 +98,8 @@ pub fn is_caught_up(consensus: &Consensus, node: NodeId) -> bool {
     matched > 0 && is_complete && last.saturating_sub(matched) <= MAX_LAG
 }
 
-/// Asks member `other` whether it can reach `node`.
+/// Asks member `other` whether it can reach `node`.  Also false if `other` is down or does not
+/// answer.
 pub(super) async fn is_reachable_from(consensus: &Consensus, other: NodeId, node: NodeId) -> bool {
     let peers = &consensus.peers;
     let is_up = other != node && peers.view(other).is_some_and(|view| view.up);
@@ -143,6 +146,7 @@ pub async fn change_membership(
     changed.map(drop).map_err(|e| e.to_string())
 }
 
+/// Commits `op` within the usual time limit, and turns an error into a text for dfsctl or the log.
 pub(super) async fn commit(consensus: &Consensus, op: Op) -> Result<(), String> {
     let done = consensus.commit(op, TIMEOUT).await;
     done.map_err(|e| e.to_string())

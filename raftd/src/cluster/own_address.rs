@@ -40,7 +40,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const CONFIRMED_FOR: Duration = Duration::from_secs(10);
 const SELF_TEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Tests `addr` as an address of this node, in less than 2.5 seconds.  None if no member can tell.
+/// Finds out whether this node, which listens on `listen`, is reachable at `addr`: asks all
+/// members, and connects there itself.  Takes less than 2.5 seconds.  None if no member can tell.
 async fn locate(peers: &Peers, listen: SocketAddr, addr: SocketAddr) -> Option<Location> {
     if addr == listen {
         return Some(Location::There);
@@ -127,6 +128,7 @@ pub async fn problems(peers: &Peers, conf: &Conf) -> Vec<CtlProblem> {
     all.flatten().collect()
 }
 
+/// The problem if the open connection to peer `id` works, but a new one cannot be made.
 async fn check_port(peers: &Peers, id: NodeId) -> Option<CtlProblem> {
     let addr = peers.blocked_addr(id).await?;
     let text =
@@ -138,6 +140,7 @@ async fn check_port(peers: &Peers, id: NodeId) -> Option<CtlProblem> {
     Some(CtlProblem::new(Warning, KIND, text, remedy))
 }
 
+/// The problem if this node does not answer at its address in the member table.
 async fn check_recorded(peers: &Peers, conf: &Conf) -> Option<CtlProblem> {
     let node = peers.me.node;
     let recorded = peers.recorded_addr()?;
@@ -156,6 +159,7 @@ async fn check_recorded(peers: &Peers, conf: &Conf) -> Option<CtlProblem> {
     }
 }
 
+/// The problem if this node answers elsewhere than at the address in its own `peer` statement.
 async fn check_configured(peers: &Peers, conf: &Conf) -> Option<CtlProblem> {
     let configured = conf.peer(peers.me.node)?.addr;
     let Location::Elsewhere { addr, .. } = locate(peers, conf.listen, configured).await? else {

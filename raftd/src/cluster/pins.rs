@@ -28,8 +28,8 @@ use crate::store::datadir::known_peers::StoreId;
 use common::fs::NodeId;
 use common::log_info;
 
-/// Corrects the pins that differ from the member table once this node is current.  Call it before
-/// a pin is copied to the table.
+/// Corrects the pins (the peers' keys that this node has stored) that differ from the member table,
+/// after a read barrier has made that current.  Call it before a pin is copied to the table.
 pub(super) async fn check(consensus: &Consensus) -> Result<(), String> {
     if differing(consensus).is_empty() {
         return Ok(());
@@ -53,8 +53,8 @@ pub(super) async fn check(consensus: &Consensus) -> Result<(), String> {
     Ok(())
 }
 
-/// The peers whose pins differ from this node's member table.  Each comes with its pinned key, and
-/// with its identity in the table unless that is retired.
+/// The peers whose pins (stored key and data directory ID) differ from this node's member table.
+/// Each comes with its pinned key, and with its identity in the table unless that is retired.
 fn differing(consensus: &Consensus) -> Vec<(NodeId, PublicKey, Option<Identity>)> {
     let known_peers = consensus.store.known_peers();
     let pin = |(node, _)| Some((node, known_peers.store_of(node)?, known_peers.key_of(node)?));

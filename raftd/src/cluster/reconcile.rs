@@ -212,6 +212,7 @@ async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), 
     set_identity(consensus).await.and(done)
 }
 
+/// Commits a random cluster ID, if the cluster has none and can get one now.
 async fn set_identity(consensus: &Consensus) -> Result<(), String> {
     if lacks_identity(consensus) {
         commit(consensus, new_identity().map_err(|e| e.to_string())?).await
@@ -261,6 +262,7 @@ async fn converge(consensus: &Consensus, node: NodeId, role: MemberRole) -> Resu
                 consensus.transfer_leadership().await;
                 return Ok(());
             }
+            // With `true` the node stays a learner, and so still receives the log.
             change_membership(consensus, RemoveVoters([node].into()), true).await?;
             log_info!("node {node}: no longer a voter");
         }
@@ -277,6 +279,7 @@ async fn converge(consensus: &Consensus, node: NodeId, role: MemberRole) -> Resu
             log_info!("node {node}: has left");
         }
         Voter | Witness | Learner if !is_member => {
+            // With `false` this does not wait for the learner to catch up.
             let added = consensus.raft.add_learner(node, PeerNode, false).await;
             added.map_err(|e| e.to_string())?;
         }
@@ -292,7 +295,8 @@ async fn converge(consensus: &Consensus, node: NodeId, role: MemberRole) -> Resu
     Ok(())
 }
 
-/// Whether `node` has applied the latest membership change, or is down and cannot.
+/// Whether the leader can stop replicating to the departing `node`: it has applied the latest
+/// membership change, or is down and cannot.
 fn knows_removal(consensus: &Consensus, m: &RaftMetrics<TypeConfig>, node: NodeId) -> bool {
     let is_up = consensus.peers.view(node).is_some_and(|view| view.up);
     let changed = m.membership_config.log_id().map_or(0, |id| id.index);

@@ -52,6 +52,7 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
     if !store.is_resyncing() && store.resync_upto() > 0 {
         // A resync counts as complete only after a checkpoint.
         store.trigger_checkpoint();
+        // After a timeout, the next check fails.
         let _ = wait_until(|| store.resync_upto() == 0).await;
     }
     if store.is_resyncing() || store.resync_upto() > 0 {

@@ -77,6 +77,7 @@ pub async fn rekey(consensus: &Consensus, warnings: &mut Vec<String>) -> Result<
         .map_err(|_| UNCOMMITTED.into())
 }
 
+/// Generates a new node key, certifies it with the old one, stores it and begins to use it.
 fn switch_key(consensus: &Consensus) -> io::Result<()> {
     let me = &consensus.peers.me;
     let next = me.credentials().successor()?;

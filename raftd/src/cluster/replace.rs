@@ -87,6 +87,7 @@ pub async fn advance(
         ReplaceStep::Joining if role == Some(MemberRole::Removed) => ReplaceStep::Member,
         ReplaceStep::Joining if is_voter => ReplaceStep::Member,
         ReplaceStep::Joining if !is_member => {
+            // With `false` this does not wait for the learner to catch up.
             let added = consensus.raft.add_learner(node, PeerNode, false).await;
             return added.map(drop).map_err(|e| e.to_string());
         }

@@ -49,6 +49,7 @@ pub struct Token {
 }
 
 impl Token {
+    /// The token as the user sees it: in hexadecimal, with a checksum that reveals typing errors.
     pub fn encode(&self) -> Option<String> {
         let mut bytes = postcard::to_stdvec(self).ok()?;
         bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
@@ -70,6 +71,7 @@ pub(super) fn sha256(bytes: &[u8]) -> TokenHash {
     digest.as_ref().try_into().unwrap_or_default()
 }
 
+/// The short hash of `key` in a token, by which the joining node recognizes the token's issuer.
 pub(super) fn fingerprint(key: &PublicKey) -> [u8; 16] {
     let hash = sha256(&key.0);
     hash.first_chunk().copied().unwrap_or_default()
@@ -79,6 +81,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
+/// The ID by which dfsctl and the log name a token: the first bytes of its hash, in hexadecimal.
 fn id(token: &TokenHash) -> String {
     hex(&token[..ID_BYTES])
 }

@@ -84,9 +84,10 @@ pub async fn raise_to_lowest(consensus: Consensus) {
     }
 }
 
-/// A member that has completed no handshake with this node, although another member can connect to
-/// it.  It may be too old for this release, but not for the previous one.  That checks versions
-/// only in the handshake, so it would keep sending entries that the member applies by older rules.
+/// Finds a member that has completed no handshake with this node, although another member can
+/// connect to it.  It may be too old for this release, but not for the previous one.  The previous
+/// release checks versions only in the handshake, so it would keep sending entries that the member
+/// applies by older rules.
 async fn find_outdated(consensus: &Consensus) -> io::Result<Option<NodeId>> {
     let peers = &consensus.peers;
     let config = consensus.metrics().membership_config;
@@ -115,7 +116,8 @@ async fn find_outdated(consensus: &Consensus) -> io::Result<Option<NodeId>> {
     Ok(reached.into_iter().flatten().next())
 }
 
-/// Sends `Op::SetClusterVersion` to the leader.  Apply ignores duplicates.
+/// Sends the new cluster version and a cluster ID to the leader, outside any session, and does not
+/// wait for their commit.  Apply ignores duplicates.
 async fn propose(consensus: &Consensus) -> io::Result<()> {
     let version = next_cluster_version(consensus).unwrap_or(*VERSIONS.start());
     let ops = [Op::SetClusterVersion(version), new_identity()?];
@@ -137,11 +139,13 @@ async fn propose(consensus: &Consensus) -> io::Result<()> {
     }
 }
 
+/// The operation that gives the cluster a random ID.
 pub(super) fn new_identity() -> io::Result<Op> {
     Ok(Op::SetClusterId(ClusterId([random_u64()?, random_u64()?])))
 }
 
-/// Whether the cluster has no identity, and can get one now.
+/// Whether the cluster has no ID, and can get one now: the cluster version has been raised, and no
+/// revoked delegation is left.
 pub(super) fn lacks_identity(consensus: &Consensus) -> bool {
     let v = &consensus.store.meta().read();
     consensus.peers.me.may_propose()
@@ -149,8 +153,9 @@ pub(super) fn lacks_identity(consensus: &Consensus) -> bool {
         && revoked::all(v).is_ok_and(|all| all.is_empty())
 }
 
-/// The highest protocol version that all members support.  None unless that is above the lowest
-/// version that this node accepts, and all of them are connected.
+/// The version to which the cluster can be raised: the highest protocol version that all members
+/// support.  None unless that is above the lowest version that this node accepts, and all members
+/// are connected.
 pub(super) fn next_cluster_version(consensus: &Consensus) -> Option<u16> {
     let peers = &consensus.peers;
     let members = consensus.metrics().membership_config;

@@ -37,7 +37,8 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    /// The clock showed `wall` at some boot time from `before` to `after`.
+    /// The reading of a wall clock that showed `wall` at some moment from `before` to `after` on
+    /// this node's boot clock.
     fn new(before: Duration, wall: Duration, after: Duration) -> Reading {
         let [before, wall, after] = [before, wall, after].map(|time| time.as_millis() as i128);
         Reading {
@@ -46,6 +47,7 @@ impl Reading {
         }
     }
 
+    /// A reading of this node's own wall clock.
     fn own() -> Option<Reading> {
         Some(Reading::new(
             boottime().ok()?,
@@ -54,7 +56,8 @@ impl Reading {
         ))
     }
 
-    /// A lower bound on the distance between two clocks.
+    /// A lower bound on the difference between two clocks, in milliseconds; negative if the
+    /// readings overlap.
     fn distance(self, other: Reading) -> i128 {
         (self.low - other.high).max(other.low - self.high)
     }
@@ -72,7 +75,7 @@ impl Reading {
 }
 
 impl Peers {
-    /// This node's part of a `TimedPong`.
+    /// This node's clock and its view of the other clocks, for the reply to a ping (`TimedPong`).
     pub fn clock_status(&self) -> ClockStatus {
         ClockStatus {
             is_outvoted: self.is_own_clock_outvoted(),
@@ -81,7 +84,8 @@ impl Peers {
         }
     }
 
-    /// Records the reply to a ping that was sent at the boot time `sent`.
+    /// Records the clock that peer `id` has reported in its reply to a ping.  `sent` is when the
+    /// ping was sent, on the boot clock.
     pub(super) fn record_clock(&self, id: NodeId, sent: Option<Duration>, status: ClockStatus) {
         if let (Some(sent), Ok(received)) = (sent, boottime()) {
             let reading = Reading::new(sent, status.time, received);
@@ -89,6 +93,7 @@ impl Peers {
         }
     }
 
+    /// Whether a majority of the members agrees on a time that differs from this node's clock.
     fn is_own_clock_outvoted(&self) -> bool {
         let table = self.table.lock();
         let members = table.values().filter(|peer| peer.links.is_some());

@@ -106,8 +106,9 @@ impl Peers {
         Ok(conn)
     }
 
-    /// Connects to node `to` at its known `addr` and, after a failure or STAGGER, at its others in
-    /// parallel.  Also returns a new address.  A refusal at the known one ends the search.
+    /// Connects to node `to` at its known `addr` and, after a failure or STAGGER, at its other
+    /// addresses in parallel.  Returns the connection, and its address if that is not `addr`.  A
+    /// refusal at `addr` ends the search.
     async fn connect_anywhere(
         &self,
         to: NodeId,
@@ -178,6 +179,8 @@ impl Peers {
         }
     }
 
+    /// Records the source address and the protocol version of a peer that has connected to this
+    /// node.
     pub(super) fn note_caller(&self, conn: &Conn, from: IpAddr) {
         if let Some(peer) = self.table.lock().get_mut(&conn.peer) {
             peer.caller_ip = Some(from);
@@ -254,6 +257,7 @@ impl Peers {
         found
     }
 
+    /// Uses the address `to`, at which a search has found peer `id`, from now on.
     fn set_moved(&self, id: NodeId, to: SocketAddr) {
         if let Some(peer) = self.table.lock().get_mut(&id) {
             log_info!("{}: has moved to {to}", peer.label());

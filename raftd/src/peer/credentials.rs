@@ -39,6 +39,8 @@ impl Credentials {
         })
     }
 
+    /// Reads this node's key pair from the data directory `dir`, with its lineage: the signatures
+    /// that link it to the keys that it has replaced.
     pub(super) fn load(dir: &Path) -> io::Result<Credentials> {
         let (pkcs8, lineage) = key::load(dir)?;
         if !lineage.is_empty() {

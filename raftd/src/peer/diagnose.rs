@@ -66,7 +66,8 @@ impl Peers {
         }
     }
 
-    /// A recent call from a member of another cluster (expected.rs).
+    /// The latest connection attempt by a cluster that expects a different member at this address
+    /// (expected.rs).  None if that is old, or has come from this node's own cluster.
     pub fn foreign_call(&self) -> Option<Call> {
         let (call, at) = self.me.calls.latest()?;
         let is_removed = self.me.store.known_peers().is_removed(call.from);
@@ -77,7 +78,8 @@ impl Peers {
         (at.elapsed() < REFUSAL_LIFETIME && !is_own).then_some(call)
     }
 
-    /// On a node without peers, waits until a cluster has had the time to call since the start.
+    /// On a node without peers that has just started: waits until any cluster that still counts
+    /// this machine as a member has had the time to connect, so that `foreign_call` is reliable.
     pub async fn await_foreign_calls(&self) {
         if self.members().is_empty() {
             sleep((RETRY_MAX * 3 / 2).saturating_sub(self.started.elapsed())).await;
@@ -151,12 +153,14 @@ impl Peers {
         found.map(|(other, _)| *other)
     }
 
+    /// Why this node has refused a connection from the address of peer `id`, if that was recent.
     fn refused_call(&self, id: NodeId) -> Option<Refusal> {
         let (refusal, at) = self.get(id, |peer| peer.refused_call.clone())??;
         (at.elapsed() < REFUSAL_LIFETIME).then_some(refusal)
     }
 
-    /// The two remedies of a `Diagnosis`, for a failed handshake with member `id` at `addr`.
+    /// The advice after a failed handshake with member `id` at `addr`: a remedy that is always
+    /// safe, and perhaps one that gives up the member's data (`Diagnosis::if_lost`).
     fn remedies(&self, id: NodeId, addr: &str, refusal: &Refusal) -> (String, Option<String>) {
         let mut if_lost = None;
         let remedy = match refusal {
@@ -196,7 +200,7 @@ impl Peers {
         (remedy, if_lost)
     }
 
-    /// How the machine of member `id` returns with an empty data directory.
+    /// The advice on how the machine of member `id` can return with an empty data directory.
     fn replacement(&self, id: NodeId) -> String {
         if self.is_configured(id) {
             format!("if its data is lost, run dfsctl replace {id} on another node")

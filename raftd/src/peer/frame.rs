@@ -281,7 +281,8 @@ impl FrameWriter {
         self.half.flush().await
     }
 
-    /// Takes a frame for `flush` to send.  False if it is large, or another one is still unsent.
+    /// Encodes a frame into a buffer, for `flush` to send.  Returns false, and buffers nothing, if
+    /// the frame is large, would have to be read from the disk, or another one is still unsent.
     pub fn stage(&mut self, id: RequestId, msg: &mut PeerMsg) -> bool {
         let payloads = msg.payloads();
         let total: usize = payloads.iter().map(|p| p.len as usize).sum();
@@ -300,7 +301,8 @@ impl FrameWriter {
     }
 }
 
-/// Returns a frame, and its payloads separately if they exceed COALESCE_MAX.
+/// Encodes `msg` as a frame, and counts it as traffic.  Small payloads are copied into the frame;
+/// those that exceed COALESCE_MAX together are returned separately, to be written after it.
 fn encode(id: RequestId, msg: &mut PeerMsg) -> io::Result<(Vec<u8>, Vec<Bytes>)> {
     let mut payloads = load_payloads(msg)?;
     let total: usize = payloads.iter().map(Bytes::len).sum();

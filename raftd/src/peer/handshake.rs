@@ -170,7 +170,8 @@ impl LocalNode {
         self.credentials.lock().key
     }
 
-    /// Durably changes to `next`, a successor of the present credentials.
+    /// Stores `next`, a successor of this node's key, durably.  Then uses it, and refuses the old
+    /// key.
     pub fn replace_key(&self, next: Credentials) -> io::Result<()> {
         next.save(self.store.dir())?;
         let old = self.key();
@@ -217,7 +218,8 @@ impl LocalNode {
         buf
     }
 
-    /// Whether the cluster version has the operations that this release proposes without a check.
+    /// Whether the cluster version has reached the lowest one of this release.  Until then this
+    /// node must propose nothing, because it uses the operations of that version without a check.
     pub fn may_propose(&self) -> bool {
         self.store.cluster_version() >= *VERSIONS.start()
     }
@@ -241,8 +243,9 @@ impl LocalNode {
         Some(hmac::Key::new(hmac::HMAC_SHA256, &secret.0))
     }
 
-    /// Records a client's hello if it is meant for another data directory, and does not come from
-    /// a peer of this one.  Nothing in the hello is verified yet.
+    /// Records a client's hello for dfsctl health (expected.rs), if it is meant for another data
+    /// directory and does not come from a peer of this one.  Nothing in the hello is verified yet.
+    /// The offsets are those at the top of this file.
     fn note_call(&self, hello: &[u8; HELLO_LEN], addr: IpAddr) {
         let number = |at: usize| (&hello[at..]).get_u64_le();
         let from = NodeId(number(16));
@@ -379,6 +382,8 @@ fn proof_input(side: Side, session: &Session, claim: &[u8]) -> Vec<u8> {
     [&[side as u8], &session.binding[..], claim].concat()
 }
 
+/// Reads the other side's hello and, if that announces one, the lineage of its key: the signatures
+/// that link it to earlier keys.  Verifies neither.
 async fn read_hello(session: &mut Session) -> io::Result<([u8; HELLO_LEN], Lineage)> {
     let mut hello = [0u8; HELLO_LEN];
     let mut links = Vec::new();
@@ -392,6 +397,7 @@ async fn read_hello(session: &mut Session) -> io::Result<([u8; HELLO_LEN], Linea
     Ok((hello, Lineage::new(links)))
 }
 
+/// Fills `part` from the connection.  An early end becomes `Refusal::Closed`.
 async fn read_part(session: &mut Session, part: &mut [u8]) -> io::Result<()> {
     match session.stream.read_exact(part).await {
         // rustls's text for this error would confuse an administrator.

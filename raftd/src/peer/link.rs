@@ -112,6 +112,8 @@ impl Link {
         let _ = state.wait_for(|state| state.down.is_none()).await;
     }
 
+    /// Writes `request` at once if possible, and otherwise queues it for the link's task.  Fails if
+    /// the link is down.
     async fn queue(&self, mut request: Request) -> io::Result<()> {
         self.check()?;
         if !self.outgoing.try_write(&mut request) {

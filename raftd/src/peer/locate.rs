@@ -26,8 +26,8 @@ use std::time::Duration;
 const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
 
 impl Peers {
-    /// The address of member `id`, if that takes no new connection although it answers a ping
-    /// within half of `DIAL_TIMEOUT`.
+    /// The address of member `id`, if a new TCP connection to it fails although the open one
+    /// answers a ping within half of `DIAL_TIMEOUT`.  That suggests a firewall.
     pub async fn blocked_addr(&self, id: NodeId) -> Option<SocketAddr> {
         let (addr, _) = self.get(id, |peer| peer.reached.filter(|_| peer.up))??;
         if let Ok(Ok(_)) = timeout(DIAL_TIMEOUT, handshake::dial(addr)).await {

@@ -270,7 +270,8 @@ impl Peers {
             && self.table.lock().contains_key(&id)
     }
 
-    /// This node may have an entry too, which is never `up`.
+    /// A copy of the last known status of peer `id`.  This node may have an entry too, which is
+    /// never `up`.
     pub fn view(&self, id: NodeId) -> Option<PeerView> {
         self.get(id, |p| PeerView {
             up: p.up,
@@ -300,6 +301,8 @@ impl Peers {
         self.update(id, |p| p.last_ack = p.last_ack.max(Some((term, sent))));
     }
 
+    /// The term and the send time of the latest request that the peer has acknowledged as a
+    /// follower.
     pub fn last_ack(&self, id: NodeId) -> Option<(u64, Instant)> {
         self.table.lock().get(&id)?.last_ack
     }

@@ -80,18 +80,21 @@ impl Outgoing {
         });
     }
 
-    /// Stops using the connection, and fails the unanswered requests.
+    /// Stops using the connection, and fails the unanswered requests.  Returns its writing half.
     pub async fn close(&self) -> Option<FrameWriter> {
         let open = self.open.lock().await.take();
         self.waiting.lock().clear();
         Some(open?.writer)
     }
 
-    /// Writes `request` without waiting.  False if it must be queued instead.
+    /// Writes `request` on the caller's thread, without waiting.  Returns false if it must be
+    /// queued instead: the connection is busy or unusable, the frame is large, or it would overtake
+    /// a queued request.
     pub fn try_write(&self, request: &mut Request) -> bool {
         let Ok(mut open) = self.open.try_lock() else {
             return false;
         };
+        // Each queued request holds a reference to `queued`.
         let is_idle = Arc::strong_count(&self.queued) == 1;
         let Some(open) = open
             .as_mut()
@@ -109,6 +112,8 @@ impl Outgoing {
         true
     }
 
+    /// Writes a request from the link's task, and waits until the socket has taken it.  Fails if
+    /// the connection is closed, or its peer is no longer trusted.
     pub async fn write(&self, request: Request) -> io::Result<()> {
         let mut open = self.open.lock().await;
         let open = open
@@ -116,12 +121,14 @@ impl Outgoing {
             .filter(|open| (open.is_trusted)())
             .ok_or_else(lost)?;
         self.register(open, request.answer);
+        // If the write fails or is cancelled, this keeps `try_write` from following half a frame.
         open.is_torn = true;
         open.writer.write(open.last, request.msg).await?;
         open.is_torn = false;
         Ok(())
     }
 
+    /// Sends the rest of a frame that `try_write` could not write completely.
     pub async fn flush(&self) -> io::Result<()> {
         let mut open = self.open.lock().await;
         open.as_mut().ok_or_else(lost)?.writer.flush().await
@@ -132,11 +139,13 @@ impl Outgoing {
         Some(self.open.lock().await.as_ref()?.last)
     }
 
+    /// Removes and returns the channel on which the caller of request `id` awaits its reply.
     pub fn take_answer(&self, id: RequestId) -> Option<Answer> {
         self.waiting.lock().remove(&id)
     }
 
-    /// Takes the next ID, and keeps `answer` under it.
+    /// Gives the next request its ID, in `open.last`, and keeps the channel for its reply under
+    /// that ID.
     fn register(&self, open: &mut Open, answer: Option<Answer>) {
         open.last = open.last.next();
         if let Some(answer) = answer {

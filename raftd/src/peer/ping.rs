@@ -215,7 +215,8 @@ impl Peers {
         table.iter().any(|(other, p)| *other != id && is_unfit(p))
     }
 
-    /// Whether the network lets a majority of several voters answer within `limit`.
+    /// Whether enough other voters for a majority are up and have a round-trip time below `limit`.
+    /// False if this node is the only voter.
     pub fn has_quorum_within(&self, limit: Duration) -> bool {
         let table = self.table.lock();
         let others = table.values().filter(|p| p.links.is_some() && p.is_voter);

@@ -47,6 +47,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
+    /// The refusal that `e` wraps, if any.
     pub fn of(e: &io::Error) -> Option<&Refusal> {
         e.get_ref()?.downcast_ref()
     }
@@ -85,7 +86,8 @@ impl fmt::Display for Refusal {
 impl std::error::Error for Refusal {}
 
 impl From<Refusal> for io::Error {
-    /// Only `InvalidData` ends the search for the peer at other addresses, and is always logged.
+    /// Wraps `refusal` in an I/O error.  The kind matters: only `InvalidData` ends the search for
+    /// the peer at other addresses, and is always logged.
     fn from(refusal: Refusal) -> io::Error {
         let kind = match refusal {
             Refusal::Closed => io::ErrorKind::UnexpectedEof,

@@ -182,6 +182,8 @@ pub struct Accepted {
 }
 
 impl Drop for Accepted {
+    /// Removes this connection from the count by which `Peers::note_pinged` judges the peer's
+    /// links.
     fn drop(&mut self) {
         let mut callers = self.peers.callers.lock();
         if let Some(at) = callers.iter().position(|id| *id == self.peer) {

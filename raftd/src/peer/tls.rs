@@ -168,6 +168,8 @@ impl AnyKey {
         key.map(|_| ()).ok_or(CertificateError::BadEncoding.into())
     }
 
+    /// Verifies the other side's handshake signature over `message` with its raw public key,
+    /// `info`.
     fn verify(&self, message: &[u8], info: &RawKey<'_>, signed: &Signed) -> Verified {
         let key = SubjectPublicKeyInfoDer::from(info.as_ref());
         verify_tls13_signature_with_raw_key(message, &key, signed, &self.0)
