@@ -40,6 +40,7 @@ pub fn see(section: &str) -> String {
     format!("see \"{section}\" in dfs-repair(7)")
 }
 
+/// Builds a problem that is an alarm, which dfsctl status shows as well as dfsctl health.
 pub(super) fn alarm(severity: Severity, kind: &str, text: &str, remedy: &str) -> CtlProblem {
     CtlProblem {
         is_alarm: true,

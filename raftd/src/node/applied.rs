@@ -138,13 +138,15 @@ pub(super) fn restore_members(peers: &Peers) {
     record_cluster_version(peers, store.cluster_version());
 }
 
-/// Refuses the node key `old` from now on.  Returns whether the replacement was unknown.
+/// Records in memory that the node key `new` replaces `old`, which is refused from now on.  Returns
+/// true if that was not known yet.
 fn note_replaced_key(peers: &Peers, old: [u8; 32], new: [u8; 32]) -> bool {
     let replaced = &peers.me.store.known_peers().replaced;
     replaced.insert(PublicKey(old), PublicKey(new))
 }
 
-/// After an error, `restore_members` repeats this at the next start.
+/// Writes the list of replaced node keys to the data directory.  An error is only logged, because
+/// `restore_members` repeats this at the next start.
 fn save_replaced_keys(peers: &Peers) {
     let store = &peers.me.store;
     if let Err(e) = block_in_place(|| store.known_peers().replaced.save(store.dir())) {

@@ -73,17 +73,20 @@ impl Entry {
         Entry { subject }
     }
 
-    /// For a command that runs for long, or that raftd may not outlive.
+    /// Logs that the command has started.  This is for one that runs for long, or that raftd may
+    /// not outlive.
     pub fn log_start(&self) {
         self.log("started");
     }
 
+    /// Logs the command with its `result`, so that the drop does not log it as interrupted.
     pub fn finish(mut self, result: &str) {
         self.log(result);
         self.subject = None;
     }
 
-    /// Call it before sending `reply`, so that the line exists when the command returns.
+    /// Logs the command with the result that `reply` reports.  Call it before sending `reply`, so
+    /// that the line exists when the command returns.
     pub fn finish_with(self, reply: &CtlRep) {
         self.finish(&match reply {
             CtlRep::Error(text) => format!("failed: {text}"),
@@ -107,7 +110,8 @@ impl Drop for Entry {
     }
 }
 
-/// Logs that `req` needs root.  The line has no text of the user, which would evade the rate limit.
+/// Logs that user `uid` was refused `req`, which needs root.  The line has no text that the user
+/// has supplied: varying that would evade the rate limit of the log.
 pub fn log_refusal(uid: u32, req: &CtlReq) {
     if let Some((name, _)) = req.describe(None).audit {
         let cause = CtlResult::Permission;

@@ -188,7 +188,8 @@ impl Control {
         }
     }
 
-    /// The whole reply to a request that changes nothing.
+    /// The whole reply to a request that changes nothing: its records, the names of the nodes, and
+    /// the end mark.  File names are hidden unless `uid` is root.
     async fn show_with_names(&self, req: CtlReq, uid: u32) -> Vec<CtlRep> {
         let (shown, names) = tokio::join!(self.show(req.clone(), uid), self.local.names_for(&req));
         match shown {
@@ -249,11 +250,13 @@ impl Control {
         })
     }
 
+    /// Prepares the audit log entry for the client's `req`; nothing is logged yet.
     fn entry(&self, client: &CtlClient, req: &CtlReq) -> Entry {
         Entry::new(&client.user, req, &self.local.conf())
     }
 
-    /// The entry of a request that is about to be executed.
+    /// Prepares the audit log entry for a request that is about to be executed, and logs its start
+    /// if the request has `Flag::LogStart`.
     fn begin(&self, client: &CtlClient, req: &CtlReq) -> Entry {
         let entry = self.entry(client, req);
         if req.has(Flag::LogStart) {
@@ -408,7 +411,8 @@ impl Control {
         }
     }
 
-    /// Logs a file or backup command, which `begin` names, and waits for its result.
+    /// Writes the audit log for a file or backup command that dfsctl executes itself.  `begin`
+    /// names the command, and the client's next message gives its result.
     async fn serve_audit(&self, mut client: CtlClient, begin: CtlReq) -> Served {
         let entry = self.begin(&client, &begin);
         let Ok(_slot) = self.audit_slots.try_acquire() else {
@@ -439,7 +443,9 @@ impl Control {
         client.next().await.map(drop)
     }
 
-    /// The parent's answer follows the sockets of the mounts, so their records are up to date.
+    /// Tells dfsctl how its restart has ended: with the parent's error, or with the state of each
+    /// mount.  The parent answers after it has sent the sockets of the mounts, so their records are
+    /// up to date.
     async fn restart_result(&self, client: &CtlClient) -> Vec<CtlRep> {
         let local = &self.local;
         match self.parent.ask(|client| CtlRestartResult { client }).await {
@@ -582,6 +588,7 @@ impl CtlClient {
         }
     }
 
+    /// Sends `reps` to the client.  Fails if the socket has not taken them within `IDLE_TIMEOUT`.
     pub(super) async fn send(&mut self, reps: Vec<CtlRep>) -> Served {
         for rep in &reps {
             self.imsgbuf.compose(rep, 0, None, &[])?;

@@ -83,7 +83,8 @@ pub fn check_store(dir: &Path, conf: &Conf) {
     }
 }
 
-/// The cluster name and node ID that dfsd.conf prescribes.  It does only with `peer` statements.
+/// The cluster name and node ID that dfsd.conf prescribes.  Without `peer` statements it prescribes
+/// none, and the result is an empty name and `NO_NODE_ID`.
 fn static_identity(conf: &Conf) -> (&str, NodeId) {
     if conf.peers.is_empty() {
         ("", NO_NODE_ID)

@@ -42,6 +42,9 @@ const PATH_MAX: usize = 700;
 const ASK_ROOT: &str = "run dfsctl health as root for the path and the remedy";
 
 impl Node {
+    /// Runs `check_directories` on another thread, with a time limit: a check that is late is
+    /// itself the problem.  Root and the other users share no run, because only root may see all
+    /// paths.
     pub(super) async fn directory_problems(self: &Arc<Self>, is_root: bool) -> Vec<CtlProblem> {
         if !self.is_in_service() {
             return Vec::new();
@@ -79,7 +82,8 @@ impl Node {
     }
 }
 
-/// The fullest quotas come first.
+/// A problem for each limit of a directory quota that is nearly reached, the fullest first.  Those
+/// beyond `NAMED_MAX` are only counted.
 fn full_quotas(meta: &Meta, mounts: &[Mount]) -> MetaResult<Vec<CtlProblem>> {
     let mut full = Vec::new();
     let mut problems = Vec::new();
@@ -108,6 +112,8 @@ fn full_quotas(meta: &Meta, mounts: &[Mount]) -> MetaResult<Vec<CtlProblem>> {
     Ok(problems)
 }
 
+/// A problem for each staging directory that an interrupted import has left.  Only root sees its
+/// path.
 fn abandoned_imports(meta: &Meta, mounts: &[Mount], is_root: bool) -> MetaResult<Vec<CtlProblem>> {
     let dirs = staging::abandoned(&meta.read())?;
     let problems = dirs.into_iter().take(NAMED_MAX).filter_map(|dir| {
@@ -164,17 +170,20 @@ fn unfinished_restores(
     Ok(problems)
 }
 
+/// `path` as text for a problem, shortened if it is long.
 pub(super) fn shown(path: &[u8]) -> String {
     shorten(&String::from_utf8_lossy(path), PATH_MAX)
 }
 
-/// `path` as a word for sh(1); None if dfsctl health would not print that unchanged.
+/// `path`, quoted as one word for sh(1), for a command in a remedy.  None if dfsctl health would
+/// not print that unchanged.
 fn word(path: &Path) -> Option<String> {
     let word = shell_word(path.to_str()?);
     (word.len() <= PATH_MAX && !word.contains('|') && escape(&word) == word).then_some(word)
 }
 
-/// The word that names a path of the file system through a writable mount of this node.
+/// Translates `path`, which starts at the root of the replicated file system, to a local path
+/// through a writable mount, quoted for sh(1).  None if there is no such path that can be printed.
 fn through_mount(mounts: &[Mount], path: &[u8]) -> Option<String> {
     let path = Path::new(std::str::from_utf8(path).ok()?);
     let mut writable = mounts
@@ -183,7 +192,8 @@ fn through_mount(mounts: &[Mount], path: &[u8]) -> Option<String> {
     writable.find_map(|mount| word(&mount.point.join(path.strip_prefix(&mount.subtree).ok()?)))
 }
 
-/// The word that names a path of the file system to dfsctl, which strips a leading mount point.
+/// The argument, quoted for sh(1), that names `path` of the replicated file system to dfsctl.
+/// dfsctl strips a leading mount point, so a path that begins like one is given through a mount.
 fn operand(mounts: &[Mount], path: &[u8]) -> String {
     let plain = std::str::from_utf8(path).ok().map(Path::new);
     let plain = plain.filter(|path| !mounts.iter().any(|mount| path.starts_with(&mount.point)));

@@ -33,11 +33,13 @@ fn percent(free: u64, all: u64) -> u64 {
     percent.map_or(0, |percent| percent.min(100) as u64)
 }
 
+/// How severe it is that only `free` of `all` bytes or inodes are left; None if that is enough.
 fn severity(free: u64, all: u64) -> Option<Severity> {
     let is_below = |(limit, _): &(u64, Severity)| percent(free, all) < *limit;
     THRESHOLDS.into_iter().find(is_below).map(|found| found.1)
 }
 
+/// Formats free space, as in "5 of 100 MB free (5%)".
 fn free_bytes(free: u64, all: u64) -> String {
     let percent = percent(free, all);
     let (shift, unit) = if (1..1 << 20).contains(&all) {
@@ -58,11 +60,13 @@ fn refuses_writes(free: u64, limit: u64) -> bool {
     free < (limit / 2).clamp(BLOCK, IO_MAX as u64)
 }
 
-/// The option of dfsctl quota that leaves at least half of the bytes free.
+/// The option of dfsctl quota that raises a limit on bytes so that at least half of it is free.
 fn more_bytes(limit: u64, used: u64) -> String {
+    // Twice the size, in megabytes.
     format!("-b {}M", limit.max(used).div_ceil(1 << 19))
 }
 
+/// The option of dfsctl quota that raises a limit on inodes so that at least half of it is free.
 fn more_inodes(limit: u64, used: u64) -> String {
     format!("-i {}", limit.max(used).saturating_mul(2))
 }
@@ -99,6 +103,8 @@ impl Node {
     }
 }
 
+/// The problem if the data directory's `disk` is running out of inodes.  A disk that reports no
+/// total has none.
 pub fn inode_problem(disk: Disk) -> Option<CtlProblem> {
     let free = disk.inodes_free.saturating_sub(reserves::inode_floor(disk));
     let severity = severity(free, disk.inodes).filter(|_| disk.inodes > 0)?;
@@ -110,6 +116,7 @@ pub fn inode_problem(disk: Disk) -> Option<CtlProblem> {
     Some(CtlProblem::new(severity, "disk", text, remedy))
 }
 
+/// The problem if little of the data directory's `disk` is free, in bytes or as a percentage.
 pub fn disk_problem(disk: CtlDisk) -> Option<CtlProblem> {
     let severity = if disk.bytes_free < scaled(LOW_SPACE) {
         Severity::Critical

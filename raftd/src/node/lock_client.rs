@@ -60,6 +60,8 @@ struct LockClient<'a> {
 }
 
 impl LockClient<'_> {
+    /// Acquires, renews or releases the lock that dfsctl identifies by `key`.  `self.claim` ties
+    /// the lock to this connection, and so keeps it.
     async fn answer(&mut self, LockReq { key, action }: LockReq) -> CtlRep {
         let commands = &self.node.mounts.commands;
         match action {
@@ -85,7 +87,8 @@ impl LockClient<'_> {
         }
     }
 
-    /// Waits for the lock, in the place that the key has in the queue of the previous raftd if any.
+    /// Requests the lock on `path` for process `pid`; with `wait`, a conflict queues the request.
+    /// If `key` was already waiting under the previous raftd, it keeps its place in the queue.
     async fn acquire(
         &mut self,
         key: u64,

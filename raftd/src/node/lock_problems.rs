@@ -65,7 +65,8 @@ impl Node {
         blockers.into_iter().map(Blocker::problem).collect()
     }
 
-    /// The oldest blockers.  There are none while the disk hangs, which is a problem of its own.
+    /// The mounts that have kept another mount from an SQLite database for the longest time, with
+    /// paths only for root.  There are none while the disk hangs, which is a problem of its own.
     pub(super) async fn blockers(self: &Arc<Self>, is_root: bool) -> Vec<Blocker> {
         if self.mounts.guard_recalls.inodes().is_empty() {
             return Vec::new();
@@ -88,6 +89,8 @@ impl Node {
         blockers
     }
 
+    /// Finds the guards (a mount's lock on an SQLite database) that were recalled at least
+    /// `BLOCKED_AFTER` ago and are still held, oldest first.  May block on the metadata.
     fn find_blockers(&self) -> MetaResult<Vec<Blocker>> {
         let recalls = &self.mounts.guard_recalls;
         let v = self.consensus.store.meta().read();

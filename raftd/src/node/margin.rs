@@ -37,7 +37,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The log is compacted before it exceeds this size by a segment, unless a node is down.
 const LOG_PEAK: u64 = LOG_BYTES + ADVANCE_BYTES;
 
-/// An estimate of the records of fs/superblock.rs that the changes and their undo snapshot add.
+/// Estimates how many metadata records (fs/superblock.rs) a restore with this `demand` adds,
+/// together with the snapshot that can undo it.
 fn records(demand: Demand) -> u64 {
     let blocks = demand.data / BLOCK;
     let extents = demand.files.saturating_add(demand.data / EXTENT_BYTES);
@@ -58,7 +59,8 @@ fn records(demand: Demand) -> u64 {
     parts.into_iter().fold(1, u64::saturating_add)
 }
 
-/// The margin of two nodes.  A log counts only as far as it takes its node below the other.
+/// Merges the margins of two nodes into that of the fuller one.  The growth of a node's log counts
+/// only as far as it takes that node's free space below the other's.
 fn combine(a: Margin, b: Margin) -> Margin {
     let free = a.free.min(b.free);
     let growth = |node: Margin| node.log.saturating_sub(node.free - free);
@@ -67,6 +69,8 @@ fn combine(a: Margin, b: Margin) -> Margin {
 }
 
 impl Node {
+    /// Tells dfsctl how much space a restore with this `demand` needs beyond its file data.  If it
+    /// writes data, every node whose disk limits the file system is asked.
     pub(super) async fn show_margin(&self, demand: Demand) -> Vec<CtlRep> {
         let own = self.own_margin(demand);
         let nodes = capacity::counted(&self.consensus.store.meta().read()).unwrap_or_default();
@@ -76,7 +80,8 @@ impl Node {
         vec![CtlRep::Margin(all.unwrap_or(own)), CtlRep::End]
     }
 
-    /// None for a peer that is down.
+    /// Asks `node` how much space the restore needs on its disk; `own` is the answer of this node.
+    /// None for a peer that is down or does not answer.
     async fn margin_of(&self, node: NodeId, demand: Demand, own: Margin) -> Option<Margin> {
         let peers = &self.consensus.peers;
         if node == peers.me.node {
@@ -90,7 +95,9 @@ impl Node {
         }
     }
 
-    /// The margin on this node's disk.  Only data blocks need free bytes, and so a measurement.
+    /// The space that a restore needs on this node's disk beyond its file data: for metadata and
+    /// the log.  The disk is measured only if the restore writes data blocks, since only those need
+    /// free bytes.
     pub(super) fn own_margin(&self, demand: Demand) -> Margin {
         let consensus = &self.consensus;
         let store = &self.consensus.store;

@@ -27,7 +27,8 @@ use common::ctl::health::Severity::{Critical, Warning};
 const HAS_LEFT: &str = "has left the cluster: stop dfsd and move the data directory away";
 
 impl Node {
-    /// The alarm of a node whose state is not in use, so that no other alarm matters.
+    /// The alarm if this node's state is not in use: it is in no cluster, has left, was removed, or
+    /// is in a resync.  No other alarm matters then.
     pub(super) fn out_of_service(&self) -> Option<CtlProblem> {
         let store = &self.consensus.store;
         let (text, remedy) = if self.consensus.id() == NO_NODE_ID {

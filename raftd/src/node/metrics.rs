@@ -205,6 +205,8 @@ impl Node {
         .set(RESYNCS_SERVED.get());
     }
 
+    /// Adds the metrics that need the metadata, and so may block: alarm, capacity, snapshots and
+    /// scrub.
     fn state_metrics(&self, out: &mut Exposition) {
         let meta = self.consensus.store.meta();
         out.gauge("dfsd_alarm", "This node has an alarm.")
@@ -296,7 +298,8 @@ impl Node {
             .set(log.unasked);
     }
 
-    /// `paths` saves the search for a directory's name, which scans the directories above it.
+    /// Adds the usage and the limits of the global quota and of the directory quotas.  `paths`
+    /// caches their paths between scrapes, because finding one scans the directories above it.
     fn quota_metrics(&self, out: &mut Exposition, paths: &mut QuotaPaths) {
         let meta = self.consensus.store.meta();
         let totals = superblock::load(&meta.read());
@@ -325,7 +328,8 @@ impl Node {
     }
 }
 
-/// The inode keeps apart paths that look alike as labels: long ones, and those that are not UTF-8.
+/// Adds the usage and the limits of one quota.  The label with the inode keeps apart paths that
+/// look alike as labels: long ones, and those that are not UTF-8.
 fn one_quota(out: &mut Exposition, quota: &quota::Quota, path: &str) {
     let mut add = |name, help, value: Option<u64>| {
         let sample = out.gauge(name, help).label("path", path);

@@ -23,6 +23,7 @@ use common::ctl::{CtlRep, CtlResult};
 use common::fs::{FsError, MinFree};
 
 impl Node {
+    /// The current setting of dfsctl minfree: how much space is reserved for root.
     pub(super) async fn show_minfree(&self) -> Result<MinFree, FsError> {
         self.consensus.sync(QUOTA_TIMEOUT).await?;
         let found = minfree::get(&self.consensus.store.meta().read());

@@ -20,7 +20,8 @@ use common::ctl::health::Severity::{Critical, Warning};
 use common::getopt::shell_word;
 use common::msg::{FencedHolder, Hang};
 
-/// The problems of the mount at `point`.
+/// The problems of the mount at `point`: one if it is silent or stuck, and otherwise one for each
+/// holder that is fenced because it has lost a lock.
 pub(super) fn of(point: &str, stats: &MountStats) -> Vec<CtlProblem> {
     let (text, remedy) = match stats.hang {
         _ if !stats.responds => (
@@ -43,7 +44,8 @@ pub(super) fn of(point: &str, stats: &MountStats) -> Vec<CtlProblem> {
     vec![CtlProblem::new(Critical, "mount", text, remedy)]
 }
 
-/// The node has lost a lock to a rival, and has not yet drained its mounts.
+/// The problem of a node that has lost a lock to a rival, and refuses changes until the earlier
+/// ones of its mounts have ended.
 pub(super) fn fenced_node() -> CtlProblem {
     let text =
         "fenced: a lock was lost, so all changes are refused until the earlier ones have ended";
@@ -51,7 +53,9 @@ pub(super) fn fenced_node() -> CtlProblem {
     CtlProblem::new(Warning, "fenced", text, remedy)
 }
 
-/// The file is named by its inode, because a peer may show this to any user.
+/// The problem of a process that is fenced because it has lost its lock; `pid` is 0 if it is
+/// unknown or has exited.  The file is named by its inode, because a peer may show this to any
+/// user.
 fn fenced(point: &str, &FencedHolder { pid, ino }: &FencedHolder) -> CtlProblem {
     if pid == 0 {
         let text = format!("mount {point}: fenced: a descriptor has lost its lock on inode {ino}");

@@ -64,7 +64,8 @@ impl Node {
         }
     }
 
-    /// The names in the local state, and this node's own even if it is not published.  May block.
+    /// The names of all nodes in the local state, with this node's own even if it is not published
+    /// yet.  May block on the metadata.
     pub(super) fn names(&self) -> MetaResult<NodeNames> {
         let own = self.conf.borrow().name.clone();
         let meta = self.consensus.store.meta().read();
@@ -94,7 +95,8 @@ impl Node {
         Ok(records)
     }
 
-    /// The names that accompany the reply to `req`.
+    /// The records with the names of the nodes, if the reply to `req` needs them.  They are read on
+    /// another thread, and omitted after `READ_TIMEOUT`, so that a hung disk blocks no reply.
     pub(super) async fn names_for(self: &Arc<Self>, req: &CtlReq) -> Vec<CtlRep> {
         if !req.has(Flag::Names) {
             return Vec::new();

@@ -35,7 +35,8 @@ const OLD_RELEASE: &str = "0.3.0";
 const _: () = assert!(*VERSIONS.start() == OLD_VERSION);
 
 impl Node {
-    /// A node that is no member knows only itself.
+    /// The records of dfsctl show cluster: the release and the last scrub of each member.  A node
+    /// that is no member lists only itself.
     pub(super) async fn show_cluster(&self) -> Vec<CtlRep> {
         let conf = self.conf();
         let me = self.consensus.id();
@@ -70,7 +71,8 @@ impl Node {
         }
     }
 
-    /// A peer of the old release would close the connection, so it only has to answer a ping.
+    /// Asks peer `id` for its release and last scrub; None if it does not answer.  A peer of the
+    /// old release would close the connection at that request, so it gets a ping instead.
     async fn ask_overview(&self, id: NodeId) -> Option<PeerMsg> {
         let peers = &self.consensus.peers;
         let request = match peers.version(id)? {
@@ -86,6 +88,8 @@ impl Node {
     }
 }
 
+/// Turns the `reply` of member `id` into its line of dfsctl show cluster.  A pong means the old
+/// release, which is only pinged.
 fn record(id: NodeId, reply: Option<PeerMsg>) -> CtlOverview {
     let (release, scrub) = match reply {
         Some(PeerMsg::OverviewRep {

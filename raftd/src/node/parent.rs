@@ -182,7 +182,8 @@ impl Parent {
         self.is_restarting.store(true, Ordering::Relaxed);
     }
 
-    /// Sends the parent the `message` for a new client number, and waits for the result.
+    /// Forwards a command of dfsctl to the parent, and waits up to `ACTION_TIMEOUT` for the result.
+    /// `message` builds the command from a new request number, by which the reply is matched.
     pub async fn ask(&self, message: impl FnOnce(u32) -> RaftdToParent) -> CtlRep {
         let client = self.next.fetch_add(1, Ordering::Relaxed);
         let message = message(client);

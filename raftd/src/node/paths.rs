@@ -54,6 +54,7 @@ impl PathFinder {
             found: Mutex::default(),
         });
         if !inodes.is_empty() {
+            // After a timeout, the paths found so far are the result.
             let _ = timeout(TIMEOUT, query.clone().run(inodes)).await;
         }
         let found = query.found.lock();
@@ -68,6 +69,8 @@ struct PathQuery {
 }
 
 impl PathQuery {
+    /// Searches for the paths of `inodes`: first nearby, and then, for those that remain, in the
+    /// entire file system.  Each step runs on another thread, for one query at a time.
     async fn run(self: Arc<Self>, inodes: BTreeSet<InodeNo>) {
         let guard = self.finder.nearby.clone().lock_owned().await;
         let query = self.clone();
@@ -89,7 +92,9 @@ impl PathQuery {
         let _ = second.await;
     }
 
-    /// Returns the files that have their names elsewhere.
+    /// Finds the paths that need no full scan: cached ones, those of the directories among
+    /// `inodes`, and those of the files in these directories.  Returns the files that have their
+    /// names elsewhere.
     fn search_nearby(&self, mut inodes: BTreeSet<InodeNo>) -> BTreeSet<InodeNo> {
         let meta = self.store.meta();
         let attr = |ino: &InodeNo| inode::getattr(&meta.read(), *ino).ok();
@@ -109,7 +114,8 @@ impl PathQuery {
         inodes
     }
 
-    /// Uses the cached path of `ino`.  Returns false if there is none that still leads to it.
+    /// Adds the cached path of `ino` to the result.  Returns false if there is none that still
+    /// leads to it.
     fn add_cached(&self, ino: InodeNo) -> bool {
         let Some(path) = self.finder.cache.lock().get(&ino).cloned() else {
             return false;
@@ -121,6 +127,7 @@ impl PathQuery {
         end == Some(ino)
     }
 
+    /// Adds `paths` to the result and to the cache.  A full cache keeps only this query's results.
     fn add(&self, paths: Paths) {
         let mut found = self.found.lock();
         let mut cache = self.finder.cache.lock();
@@ -132,6 +139,7 @@ impl PathQuery {
     }
 }
 
+/// A path search that sleeps after every `SLICE` of work, so that it does not starve apply.
 fn paced(meta: &Meta) -> Search<'_, impl FnMut()> {
     let mut began = Instant::now();
     Search::new(meta, move || {

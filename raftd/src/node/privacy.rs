@@ -32,7 +32,8 @@ const PRIVATE: [(&str, &str); 4] = [
     ("verify: ", " \""),
 ];
 
-/// Cuts the text of `record` where its private part begins.
+/// Hides the file names and commands in `record` from a user other than root, by cutting its text
+/// where the private part begins.
 pub fn redact(mut record: CtlRep) -> CtlRep {
     let text = match &mut record {
         CtlRep::Problem(problem) => Some(&mut problem.text),
@@ -51,7 +52,8 @@ pub fn redact(mut record: CtlRep) -> CtlRep {
 
 impl Node {
     /// The last existing directory on `path`, if the path leads through one that user `uid` may be
-    /// unable to search.  raftd does not know the groups of the user.
+    /// unable to search.  The caller answers for that directory, so as not to reveal which names
+    /// exist.  raftd does not know the user's groups, so both group and others must be allowed.
     pub(super) fn private_end(&self, path: &Path, uid: u32) -> Option<InodeNo> {
         let (root, path) = self.locate(path).ok().filter(|_| uid != 0)?;
         let v = self.consensus.store.meta().read();

@@ -49,6 +49,7 @@ impl Exposition {
         self.sample("histogram", name, help)
     }
 
+    /// Begins a sample of the metric `name`.  Its first use adds the HELP and TYPE lines.
     fn sample(&mut self, kind: &str, name: &'static str, help: &str) -> Sample<'_> {
         let known = self.families.iter().rposition(|(other, _)| *other == name);
         let at = known.unwrap_or_else(|| {
@@ -67,11 +68,13 @@ impl Exposition {
     /// The lines of all metrics that have a sample.
     pub fn into_lines(self) -> impl Iterator<Item = String> {
         let families = self.families.into_iter().map(|(_, lines)| lines);
+        // The first two lines are HELP and TYPE.
         families.filter(|lines| lines.len() > 2).flatten()
     }
 }
 
 impl Sample<'_> {
+    /// Adds a label to the sample.  Its value is cut to `LABEL_MAX` characters, and escaped.
     pub fn label(mut self, name: &str, value: impl Display) -> Self {
         let value = escape(&format!("{:.LABEL_MAX$}", value.to_string()));
         let value = value.replace('\\', "\\\\").replace('"', "\\\"");

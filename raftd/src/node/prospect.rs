@@ -33,8 +33,9 @@ impl Node {
             && !membership::has_left(consensus)
     }
 
-    /// Task: ends once this node has recovered as a member.  The replay of the log can reveal that
-    /// it has left, and it can still recover then, until the leader completes its removal.
+    /// Task: tells the mounts what this node's recovery after its start depends on, and ends once
+    /// it has recovered as a member.  The replay of the log can reveal that the node has left, and
+    /// it can still recover then, until the leader completes its removal.
     pub(super) async fn watch_prospect(self: Arc<Self>) {
         let store = &self.consensus.store;
         let peers = &self.consensus.peers;

@@ -99,7 +99,8 @@ struct Progress {
 }
 
 impl Node {
-    /// Reports on this node.  With `probe` that includes a write probe, and so costs a log entry.
+    /// Collects this node's problems within a time limit, even if its disk hangs.  With `probe` it
+    /// also tests a write, which costs a log entry, and its mounts and addresses.
     pub async fn report(self: &Arc<Self>, probe: bool) -> Inspection {
         let timeout = if probe {
             REPORT_TIMEOUT
@@ -195,7 +196,9 @@ impl Node {
         }
     }
 
-    /// One record for each scope of locks on the mounts.  Those on snapshots protect nothing.
+    /// One record for each scope of file locks, local or cluster-wide, that a mount of this node
+    /// uses.  dfsctl status warns if they are mixed.  Snapshot mounts are left out: their locks
+    /// protect nothing.
     fn lock_scopes(&self) -> impl Iterator<Item = CtlProblem> {
         let conf = self.conf();
         let live = conf.mounts.iter().filter(|mount| mount.snapshots.is_none());
@@ -210,6 +213,7 @@ impl Node {
         kinds.map(|kind| CtlProblem::new(Notice, kind, "", ""))
     }
 
+    /// A problem for each mount whose lookup process the parent has reported as lost.
     fn lost_lookups(&self) -> Vec<CtlProblem> {
         let conf = self.conf();
         let lost = self.checks.lost_lookups.lock().clone();
@@ -222,6 +226,7 @@ impl Node {
         problems.collect()
     }
 
+    /// A problem for each mount that the parent has reported as no longer attached.
     fn lost_mounts(&self) -> Vec<CtlProblem> {
         let conf = self.conf();
         let lost = self.checks.lost_mounts.lock().clone();
@@ -260,12 +265,15 @@ impl Node {
         }
     }
 
+    /// Whether this node's state is in use: it is in a cluster, and is neither in a resync nor
+    /// removed.
     pub(super) fn is_in_service(&self) -> bool {
         let store = &self.consensus.store;
         self.consensus.id() != NO_NODE_ID && !store.is_resyncing() && !store.is_expelled()
     }
 
-    /// Commits an empty entry.  If this node has not applied it by `deadline`, returns the cause.
+    /// Tests whether this node can write, by committing an empty entry.  None if it has applied
+    /// that by `deadline`, or is out of service; otherwise the problem that explains the delay.
     async fn probe(&self, deadline: Instant) -> Option<CtlProblem> {
         if !self.is_in_service() {
             return None;
@@ -287,6 +295,8 @@ impl Node {
         Some(self.explain_late_probe(&before, age))
     }
 
+    /// Finds the step at which a test write has been stuck for `age` seconds, by comparing the log
+    /// positions now with those a moment `before`: the flush, the leader, apply or the commit.
     fn explain_late_probe(&self, before: &Progress, age: u64) -> CtlProblem {
         let consensus = &self.consensus;
         let now = self.progress();
@@ -326,6 +336,7 @@ impl Node {
         }
     }
 
+    /// Samples the log positions that `explain_late_probe` compares.
     fn progress(&self) -> Progress {
         let consensus = &self.consensus;
         let flushed = *consensus.store.log().flushed().borrow();
@@ -362,7 +373,8 @@ pub struct Run<T> {
 }
 
 impl<T: Clone> SharedJob<T> {
-    /// Returns the unfinished run, or calls `start` with the sender for the result of a new one.
+    /// Returns the run that is in progress, so that a hung job does not pile up.  If there is none,
+    /// calls `start`, which must begin the job and later send its result.
     pub fn join(&self, start: impl FnOnce(watch::Sender<Option<T>>)) -> Run<T> {
         let mut current = self.0.lock();
         current.take_if(|run| run.result.borrow().is_some());
@@ -377,7 +389,7 @@ impl<T: Clone> SharedJob<T> {
 }
 
 impl<T: Clone> Run<T> {
-    /// The result; or, at `deadline`, the seconds since the run began.
+    /// Waits for the result of the run.  At `deadline`, fails with the seconds since the run began.
     pub async fn wait(&self, deadline: Instant) -> Result<T, u64> {
         let mut result = self.result.clone();
         let _ = timeout_at(deadline, result.wait_for(Option::is_some)).await;

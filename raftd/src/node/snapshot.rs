@@ -37,7 +37,8 @@ const NO_SNAPSHOT: &str = "no such snapshot: see dfsctl show snapshots";
 const NOT_CURRENT: &str = "this node is not current: the list may be outdated";
 
 impl Node {
-    /// The operation conflicts with all delegations, so it follows all that was acknowledged.
+    /// Serves dfsctl snapshot: commits a snapshot named `name`.  The operation conflicts with all
+    /// delegations, so the snapshot includes every change that was acknowledged.
     pub(super) async fn take_snapshot(&self, name: String) -> Result<(), String> {
         self.prepare_snapshot_command().await?;
         let kind = SnapshotKind::Named;
@@ -55,7 +56,8 @@ impl Node {
         })
     }
 
-    /// Only an administrator's hold prevents this.  That of an unfinished restore ends.
+    /// Serves dfsctl snapshot drop.  Fails if an administrator holds the snapshot.  The hold of an
+    /// unfinished restore does not prevent the drop, and ends with it.
     pub(super) async fn drop_snapshot(&self, name: &str) -> Result<(), String> {
         let (id, state, is_held) = self.find_snapshot(name).await?;
         let op = match state {
@@ -73,6 +75,7 @@ impl Node {
         })
     }
 
+    /// Sets (`is_held`) or releases the hold that keeps the snapshot `name` from being dropped.
     pub(super) async fn hold_snapshot(&self, name: &str, is_held: bool) -> Result<(), String> {
         let (id, ..) = self.find_snapshot(name).await?;
         let op = Op::HoldSnapshot { id, is_held };
@@ -97,6 +100,8 @@ impl Node {
         Ok((found.index, found.state, found.is_held))
     }
 
+    /// Commits a schedule of snapshots and then, if one is given, the `grace` time of its
+    /// snapshots.
     pub(super) async fn set_schedule(
         &self,
         schedule: Schedule,
@@ -123,7 +128,7 @@ impl Node {
         })
     }
 
-    /// Makes the local state current.
+    /// Passes a read barrier, so that a snapshot command sees the current state.
     async fn prepare_snapshot_command(&self) -> Result<(), String> {
         let synced = self.consensus.sync(QUOTA_TIMEOUT).await;
         // Nothing is proposed yet, so the outcome is certain.
@@ -160,6 +165,7 @@ impl Node {
     }
 }
 
+/// The text for dfsctl about an error that any snapshot command can have.
 fn explain(error: FsError) -> String {
     match error {
         FsError::TimedOut => "timed out, but may take effect: see dfsctl show snapshots".into(),

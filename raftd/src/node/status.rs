@@ -88,7 +88,7 @@ impl Node {
         leader.filter(|id| *id == self.consensus.id() || is_up(*id))
     }
 
-    /// The most urgent condition that needs an administrator's attention, if any.
+    /// The text of the most urgent condition that needs an administrator's attention, if any.
     pub(super) fn alarm(&self) -> Option<String> {
         let mut problems = self.alarms();
         self.add_member_problems(&mut problems);
@@ -214,7 +214,8 @@ impl Node {
         all
     }
 
-    /// The quota that applies to `path`.  Without a path: the global quota, then all others.
+    /// The quota that applies to `path`.  Without a path: the global quota, then all others.  `uid`
+    /// is the user who asks.
     pub async fn show_quotas(
         &self,
         path: Option<&Path>,

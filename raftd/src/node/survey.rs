@@ -45,7 +45,8 @@ struct Member {
 }
 
 impl Member {
-    /// Whether it stores new log entries, as far as is known.
+    /// Whether the member stores new log entries, as far as is known: it has reported, and has none
+    /// of the faults that prevent that.
     fn is_working(&self) -> bool {
         let faults = [NOT_MEMBER, RESYNC, STALLED];
         self.has_reported && !faults.iter().any(|kind| self.report.has(kind))
@@ -95,8 +96,8 @@ impl Node {
         members.iter().map(Member::record).chain(alarms).collect()
     }
 
-    /// All members in order of ID, and this node's inspection.  A node that is no member
-    /// knows only itself.
+    /// Asks all members for their reports, with a test write if `probe` is set.  Returns them in
+    /// order of ID, and this node's inspection.  A node that is no member lists only itself.
     async fn survey(self: &Arc<Self>, probe: bool) -> (Vec<Member>, Inspection) {
         let peers = self.consensus.peers.members().into_iter();
         let peers = join_all(peers.map(|id| self.ask(id, probe)));
@@ -115,6 +116,8 @@ impl Node {
         (members, own)
     }
 
+    /// Asks peer `id` for its report, with a test write if `probe` is set.  If it does not answer,
+    /// the report holds this node's diagnosis of why.
     async fn ask(&self, id: NodeId, probe: bool) -> Member {
         let peers = &self.consensus.peers;
         let request = PeerMsg::Report { probe };
@@ -178,8 +181,9 @@ fn judge(me: NodeId, members: &[Member], voters: &[BTreeSet<NodeId>]) -> Vec<Ctl
     problems
 }
 
-/// Whether the voters have a working majority with and without `node`, and another one has the file
-/// data.  No remedy gives up a node otherwise: that would fail, or discard the only current copy.
+/// Whether the voters have a working majority with and without `node`, and another voter has the
+/// file data.  Only then may a remedy advise giving up `node`: otherwise that would fail, or
+/// discard the only current copy.
 fn can_spare(members: &[Member], voters: &[BTreeSet<NodeId>], node: NodeId) -> bool {
     let working = ids(members, Member::is_working);
     let copies = ids(members, |m| m.is_working() && !m.is_witness);
@@ -191,7 +195,7 @@ fn can_spare(members: &[Member], voters: &[BTreeSet<NodeId>], node: NodeId) -> b
     !voters.is_empty() && voters.iter().all(is_enough)
 }
 
-/// The members that answer this node, but not another one.
+/// A problem for each member that cannot reach a peer, although that peer answers this node.
 fn broken_links(members: &[Member]) -> Vec<CtlProblem> {
     let answering = ids(members, |m| m.has_reported);
     let mut problems = Vec::new();
@@ -225,6 +229,7 @@ fn majority(voters: &BTreeSet<NodeId>) -> usize {
     voters.len() / 2 + 1
 }
 
+/// The problem if fewer than a majority of `voters` have answered this node.
 fn no_quorum(members: &[Member], voters: &BTreeSet<NodeId>) -> Option<CtlProblem> {
     let up = &ids(members, |m| m.has_reported) & voters;
     (up.len() < majority(voters)).then(|| {

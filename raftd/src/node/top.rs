@@ -76,6 +76,7 @@ impl Node {
         Ok(records)
     }
 
+    /// Has `node`, which may be this one, measure its load for the time of `query`.
     async fn load_of(
         self: &Arc<Self>,
         node: NodeId,
@@ -95,7 +96,8 @@ impl Node {
         }
     }
 
-    /// Measures in a task, which keeps its slot as long as fused counts, even if the watcher is gone.
+    /// Measures this node's load in a task of its own.  The task keeps its slot for as long as
+    /// fused is counting, even if the caller is cancelled.
     pub(super) async fn own_load(
         self: &Arc<Self>,
         query: Query,
@@ -105,6 +107,8 @@ impl Node {
         task.await.unwrap_or(Err(Missing::NoAnswer))
     }
 
+    /// Has the mounts measure their load, and adds the paths of the inodes in the report.  Fails if
+    /// too many measurements are running; root has slots of its own.
     async fn measure_load(
         self: Arc<Self>,
         query: Query,

@@ -42,7 +42,8 @@ const STARTUP_LIMIT: Duration = Duration::from_secs(10);
 /// How long a run waits for the alarms.  Metadata that takes longer to read counts as an alarm.
 const ALARM_LIMIT: Duration = Duration::from_secs(1);
 
-/// Publishes each steady state of `hook` in `steady`, beginning with the present one.
+/// Task: publishes each state of `hook` in `steady` once it has stopped changing, beginning with
+/// the present one.  A state is a number that stands for all that the hook watches.
 pub async fn follow(node: &Node, hook: &Hook, steady: watch::Sender<Option<u64>>) -> Infallible {
     let mut observer = Observer {
         node,
@@ -60,8 +61,9 @@ pub async fn follow(node: &Node, hook: &Hook, steady: watch::Sender<Option<u64>>
     }
 }
 
-/// The environment for a run in the steady `state`.  That decides the variable which the hook
-/// follows, or a command could be told of a passing state and never of its end.
+/// The environment variables for a run of the hook's command.  The one for the hook's own `event`
+/// comes from the steady `state`, not from a new sample.  Otherwise a command could be told of a
+/// passing state and never of its end.
 pub async fn vars(node: &Arc<Node>, event: HookEvent, state: u64) -> HookVars {
     let alarm = match event {
         HookEvent::Alarm => state != 0,
@@ -84,6 +86,8 @@ pub async fn vars(node: &Arc<Node>, event: HookEvent, state: u64) -> HookVars {
     }
 }
 
+/// Whether this node has an alarm or a member is down.  The check can block on the metadata, so it
+/// runs on another thread; if it is late, that counts as an alarm.
 async fn has_alarm(node: &Arc<Node>) -> bool {
     let job = node.hooks.has_alarm.join(|done| {
         let node = node.clone();
@@ -117,7 +121,7 @@ fn sample(node: &Node, event: HookEvent) -> u64 {
     }
 }
 
-/// Whether an automatic mount does not serve.
+/// Whether any mount that dfsd.conf marks as automatic is not serving now.
 pub fn lacks_mount(node: &Node) -> bool {
     let mut mounts = node.conf().mounts;
     mounts.retain(|mount| mount.auto);
@@ -140,8 +144,9 @@ struct Observer<'a> {
 }
 
 impl Observer<'_> {
-    /// Waits until the state means something.  A change hook needs a current node and its mounts;
-    /// on a witness it waits forever.  A peer that has not answered yet is no alarm.
+    /// Waits until the hook's state is meaningful after the start of raftd.  A change hook needs a
+    /// current node and its mounts; on a witness it waits forever.  An alarm hook gives the peers
+    /// time to answer, so that they do not count as down.
     async fn wait_started(&self) {
         let node = self.node;
         let event = self.hook.rule.event;
@@ -162,6 +167,8 @@ impl Observer<'_> {
         }
     }
 
+    /// Waits until the state is worth observing again: for a change hook until its watch is woken,
+    /// and for any other until the next poll.
     async fn may_have_changed(&self) {
         match self.hook.rule.event {
             HookEvent::Change => self.hook.watch.woken().await,
@@ -169,6 +176,8 @@ impl Observer<'_> {
         }
     }
 
+    /// Returns the hook's present state as one number.  For a change hook that is a hash of the
+    /// watched trees, which this walks at most once in `WALK_INTERVAL`.
     async fn observe(&mut self) -> u64 {
         let Hook { rule, watch, .. } = self.hook;
         if rule.event != HookEvent::Change {
@@ -185,8 +194,9 @@ impl Observer<'_> {
         sum.wrapping_add(self.hook.late_mounts.load(Ordering::SeqCst))
     }
 
-    /// Waits until the state, which has just become `state`, has been the same for the delay, and
-    /// returns it.  A wakeup without a change, as for an access time, does not prolong the wait.
+    /// Waits until the state, which has just become `state`, has been the same for the hook's
+    /// delay, but at most `DELAYS_MAX` times as long.  Returns the last state seen.  A wakeup
+    /// without a change, as for an access time, does not prolong the wait.
     async fn settle(&mut self, mut state: u64) -> u64 {
         let delay = self.hook.rule.delay;
         let mut due = Instant::now() + delay;

@@ -90,6 +90,7 @@ impl<'a> HookLock<'a> {
             let _ = tx.send(result);
         });
         let caller = Requester::command(locker);
+        // With `true` the request waits in the queue while another owner has the lock.
         locks.lock(caller, ino, request, true, done).await;
         lock.fence = tokio::select! {
             result = granted => result.ok()?.ok()?,
@@ -104,6 +105,7 @@ impl<'a> HookLock<'a> {
         self.is_named().await && self.has_lease()
     }
 
+    /// Whether the path of the lock still leads to the locked inode.
     async fn is_named(&self) -> bool {
         resolve(self.node, self.path).await == Some(self.ino)
     }
@@ -155,6 +157,8 @@ async fn resolve(node: &Arc<Node>, path: &Path) -> Option<InodeNo> {
 }
 
 impl Drop for HookLock<'_> {
+    /// Withdraws the request if the lock was never granted (`fence` is 0).  Otherwise releases the
+    /// lock, but only after the command's changes, including those in its memory mappings.
     fn drop(&mut self) {
         let locks = &self.node.mounts.locks;
         if self.fence == 0 {

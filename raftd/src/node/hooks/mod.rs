@@ -91,11 +91,12 @@ struct History {
 }
 
 impl Hook {
-    /// Returns the previous state.
+    /// Sets the state that dfsctl shows, and returns the previous one.
     fn set_state(&self, state: HookState) -> HookState {
         std::mem::replace(&mut self.state.lock(), state)
     }
 
+    /// Counts a finished run of the command, and keeps its `result` for dfsctl.
     fn record(&self, result: HookResult) {
         let mut history = self.history.lock();
         history.runs += 1;
@@ -134,7 +135,8 @@ impl Hooks {
         self.table.read().values().for_each(|h| h.watch.wake());
     }
 
-    /// Like `recheck`, and repeats each run that may have lacked the mount that has just attached.
+    /// Wakes all hooks after a mount has attached.  A change hook whose last run may have lacked
+    /// that mount gets a new state, and so runs again.
     pub fn mount_attached(&self) {
         for hook in self.table.read().values() {
             let is_late = hook.may_lack_mount.load(Ordering::SeqCst);

@@ -45,7 +45,8 @@ pub struct BadLink {
 }
 
 impl Node {
-    /// May block on the metadata.
+    /// The problems of all hooks: failures, blocked locks, and symbolic links that cannot be
+    /// watched.  May block on the metadata.
     pub(in crate::node) fn hook_problems(&self) -> Vec<CtlProblem> {
         let hooks: Vec<_> = self.hooks.table.read().values().cloned().collect();
         let mut problems = Vec::new();
@@ -59,6 +60,7 @@ impl Node {
     }
 }
 
+/// The problem, with its remedy, if `hook` is failing.  `lock` is the path of its lock file.
 fn state_problem(hook: &CtlHook, lock: Option<&Path>) -> Option<CtlProblem> {
     let problem = |cause: &str, remedy: &str| {
         let text = format!("hook {}: {cause}", hook.name);
@@ -87,6 +89,7 @@ fn state_problem(hook: &CtlHook, lock: Option<&Path>) -> Option<CtlProblem> {
     }
 }
 
+/// The problem for a symbolic link whose target the hook named `hook` cannot watch.
 fn link_problem(hook: &str, link: &BadLink) -> CtlProblem {
     let (cause, remedy) = match link.fault {
         LinkFault::Leaves => (
@@ -117,6 +120,7 @@ fn is_foreign(held: &Lock) -> bool {
     held.range.overlaps(&LockRange::WHOLE_AND_FLOCK) && !may_be_hook
 }
 
+/// The problem if `hook` waits for its lock file, and a process that is not a hook holds that.
 fn lock_problem(node: &Node, hook: &Hook) -> Option<CtlProblem> {
     let path = hook.rule.lock.as_deref()?;
     // Without a quorum, the local copy of the locks may be outdated.

@@ -43,6 +43,7 @@ pub struct Place<'a> {
 }
 
 impl Place<'_> {
+    /// The place of inode `ino` in the same mount.
     pub fn at(self, ino: InodeNo) -> Self {
         Place { ino, ..self }
     }
@@ -119,6 +120,8 @@ impl<'a> Resolver<'a> {
         }
     }
 
+    /// Resolves `path` from `at`, one component at a time.  Too many components or symbolic links
+    /// count as a loop.
     fn follow(
         &mut self,
         v: &View<'_>,
@@ -138,6 +141,8 @@ impl<'a> Resolver<'a> {
         Ok(at)
     }
 
+    /// Looks up `name` in a directory of the replicated file system, and registers it with the
+    /// watch.  Follows a symbolic link, and leaves the mount for ".." at its root.
     fn step_inside(
         &mut self,
         v: &View<'_>,
@@ -164,6 +169,8 @@ impl<'a> Resolver<'a> {
         self.follow(v, from, &target)
     }
 
+    /// Moves from the local directory `dir` to `name`, by the text of the path alone: raftd cannot
+    /// see the local file system.  Fails unless the result is a mount point or lies above one.
     fn step_outside(
         &self,
         v: &View<'_>,
@@ -185,6 +192,9 @@ impl<'a> Resolver<'a> {
         }
     }
 
+    /// Returns the root directory of `mount`, and registers it and the path of the mount's subtree
+    /// with the watch.  `last` is the root that the mount has shown last.  A snapshot mount counts
+    /// as outside the file system.
     fn enter(
         &self,
         v: &View<'_>,

@@ -57,7 +57,8 @@ struct Channel {
 }
 
 impl Channel {
-    /// Never blocks.  Only deadlines can fill the socket, and `renew` then sends the rest.
+    /// Sends `msg` to the hook process, and never blocks.  Only deadlines can fill the socket, and
+    /// `renew` then sends the rest.
     fn send(&mut self, msg: &RaftdToHook) -> Served<()> {
         self.imsgbuf.compose(msg, 0, None, &[])?;
         Ok(self.imsgbuf.write().map(drop)?)
@@ -72,7 +73,8 @@ impl Channel {
         }
     }
 
-    /// Like `result`, and meanwhile renews the deadline of a command under `lock`.
+    /// Waits for the result of the running command.  If it runs under `lock`, keeps sending new
+    /// deadlines meanwhile, so that the hook process does not end it.
     async fn result_under(&mut self, lock: Option<&HookLock<'_>>) -> Served<HookResult> {
         let Some(lock) = lock else {
             return self.result().await;
@@ -85,6 +87,7 @@ impl Channel {
         }
     }
 
+    /// Waits until the hook process reports the end of a run.  Fails if the process exits.
     async fn result(&mut self) -> Served<HookResult> {
         loop {
             if let Some(imsg) = self.imsgbuf.get()? {
@@ -120,8 +123,9 @@ struct Schedule {
 }
 
 impl Schedule {
-    /// When to run for the steady `state`, if at all, and what to show until then.  A new state may
-    /// cure a failure, so it does not wait for the retry.
+    /// When to run the command for the steady `state`, if at all, and what dfsctl shows until then.
+    /// A new state may cure a failure, so it does not wait for the retry.  If `local_changes` has
+    /// moved since the last run, the hook is not its own cause, and the count of loops is reset.
     fn next(&mut self, state: u64, local_changes: u64) -> (Option<Instant>, HookState) {
         if local_changes != self.local_changes {
             self.loops = 0;
@@ -139,6 +143,8 @@ impl Schedule {
         }
     }
 
+    /// Records a finished run for `state`.  `has_written` says that this node has changed the
+    /// watched trees during the run, which suggests that the hook triggers itself.
     fn ran(&mut self, state: u64, result: HookResult, local_changes: u64, has_written: bool) {
         let count = |is, n: u32| if is { n.saturating_add(1) } else { 0 };
         self.last = Some((state, Instant::now()));
@@ -148,6 +154,7 @@ impl Schedule {
     }
 }
 
+/// The backoff before the next run: one second, doubled `doublings` times, up to `PAUSE_MAX`.
 fn pause(doublings: u32) -> Duration {
     Duration::from_secs(2u64.saturating_pow(doublings)).min(PAUSE_MAX)
 }
@@ -263,6 +270,7 @@ impl<'a> Runner<'a> {
             };
             if hook.rule.event == HookEvent::Change {
                 let deadline = Instant::now() + FLUSH_LIMIT;
+                // Apply the command's last writes, so that they count as made during this run.
                 let _ = node.consensus.proposer.flush(deadline).await;
             }
             let lacked_mount = lacked_mount || follow::lacks_mount(node);

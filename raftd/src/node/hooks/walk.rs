@@ -55,8 +55,9 @@ const LINK_READS_MAX: usize = 100_000;
 pub struct Budget(Mutex<Option<Instant>>);
 
 impl Budget {
-    /// Runs `work`, which may wait for the disk, as soon as the share allows.  It gets the result
-    /// of `wait`, whose time is not charged.
+    /// Runs `work`, which may wait for the disk, once the walks are within their share of processor
+    /// time, and charges its duration to them.  `work` gets the result of `wait`, such as a view of
+    /// the metadata, whose time is not charged.
     async fn spend<T>(&self, wait: impl FnOnce() -> T, work: impl FnOnce(T)) {
         let until = *self.0.lock();
         if let Some(until) = until.filter(|until| *until > Instant::now()) {
@@ -145,6 +146,7 @@ pub async fn sum(node: &Node, rule: &HookRule, watch: &Watch) -> (u64, Vec<BadLi
 }
 
 impl<'w> Walk<'w> {
+    /// Resolves the watched `path`, and starts a walk at the inode that it names.
     fn begin(view: &View<'_>, path: &'w Path, mounts: &'w MountTable, watch: &'w Watch) -> Self {
         let mut walk = Walk {
             path,
@@ -166,7 +168,8 @@ impl<'w> Walk<'w> {
         walk
     }
 
-    /// Adds the links that `resolver` has followed, and the inode that it has found.
+    /// Adds to the sum the links that `resolver` has followed, and the inode that it has `found`.
+    /// The first link that loops or leaves the file system is kept for dfsctl health.
     fn add_resolved(
         &mut self,
         view: &View<'_>,
@@ -200,6 +203,7 @@ impl<'w> Walk<'w> {
         Ok(())
     }
 
+    /// Adds a hash of the inode's version to the sum, and registers the inode with the watch.
     /// Names need no part in the sum: they change the `data_version` of their directory.
     fn add_version(&mut self, attr: &Attr) {
         self.watch.add_inode(attr.ino);
@@ -208,6 +212,8 @@ impl<'w> Walk<'w> {
         self.sum = self.sum.wrapping_add(hasher.finish());
     }
 
+    /// Adds an inode to the sum.  A directory is also queued to be read, unless it is too deep or
+    /// is known to have been visited.
     fn add(&mut self, place: Place<'w>, attr: &Attr, depth: u32) {
         self.add_version(attr);
         if !attr.is_dir() || depth >= DEPTH_MAX {
@@ -223,6 +229,8 @@ impl<'w> Walk<'w> {
         }
     }
 
+    /// Does one bounded batch of the walk, of about `SLICE` reads, so that `view` is released soon.
+    /// Reads the queued directories first, and then follows the queued symbolic links.
     fn read_slice(&mut self, view: &View<'_>) {
         let mut count = 0;
         while count < SLICE {
@@ -244,7 +252,8 @@ impl<'w> Walk<'w> {
         }
     }
 
-    /// Counts `reads` if a link has caused them, and ends the walk at the limit.
+    /// Counts `reads` if a symbolic link has caused them, and ends the walk at `LINK_READS_MAX`.
+    /// Any user could otherwise make it read the entire file system, with one link.
     fn charge_link(&mut self, reads: usize) {
         let Some(name) = &self.following else {
             return;
@@ -262,11 +271,13 @@ impl<'w> Walk<'w> {
         }
     }
 
-    /// Adds the next entries of a directory, and returns their number.
+    /// Adds the next entries of a directory to the sum, and returns their number.  Queues the rest
+    /// of the directory, and the symbolic links among the entries.
     fn read_entries(&mut self, view: &View<'_>, mut rest: Remainder<'w>) -> OpResult<usize> {
         let dir = rest.dir;
         let depth = rest.depth + 1;
         let last = rest.last.map_or_else(|| dirent::last(view, dir.ino), Ok)?;
+        // With `true` the entries come with their attributes.
         let (entries, is_end) = dirent::readdir(view, dir.ino, rest.after, READDIR_BYTES, true)?;
         if let Some(entry) = entries.last().filter(|e| !is_end && e.next < last) {
             rest.after = entry.next;
@@ -290,7 +301,9 @@ impl<'w> Walk<'w> {
         Ok(entries.len())
     }
 
-    /// A missing path or directory is a state like any other.  Damaged metadata has its own alarm.
+    /// Marks the watch as incomplete after an unexpected error, so that any change causes a new
+    /// walk.  A missing path or directory is a state like any other.  Damaged metadata has its own
+    /// alarm.
     fn check(&self, result: OpResult<()>) {
         use FsError::{NameTooLong, NotDir, NotFound, Stale};
         match result {

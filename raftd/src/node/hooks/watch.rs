@@ -50,6 +50,8 @@ struct Filter {
 }
 
 impl Filter {
+    /// Whether `change` concerns a watched inode, a name on a watched path, or the root of a mount.
+    /// Also counts in `displaced` each such name that loses its inode.
     fn matches(&mut self, change: &Change) -> bool {
         match change {
             Change::Inode { ino, .. } => self.inodes.contains(ino),
@@ -65,8 +67,11 @@ impl Filter {
 }
 
 impl Watch {
+    /// Wakes the hook if the `changes` of an applied entry may concern it.  `is_local` says that a
+    /// mount of this node has requested the entry.
     pub fn applied(&self, changes: &[Change], is_local: bool) {
         let mut filter = self.filter.lock();
+        // Not `any`: `matches` must see every change, because it counts some of them.
         let is_match = changes.iter().filter(|c| filter.matches(c)).count() > 0;
         filter.local_changes += u64::from(is_match && is_local);
         if is_match || filter.is_incomplete && !changes.is_empty() {
@@ -83,7 +88,7 @@ impl Watch {
         self.woken.notified().await;
     }
 
-    /// Begins a walk.
+    /// Forgets the registered inodes and names, at the start of a walk that registers them anew.
     pub fn clear(&self) {
         let mut filter = self.filter.lock();
         filter.inodes.clear();
@@ -93,6 +98,8 @@ impl Watch {
         filter.is_incomplete = false;
     }
 
+    /// Registers `ino`, so that a change to it wakes the hook.  Beyond `INODES_MAX`, every change
+    /// does.
     pub fn add_inode(&self, ino: InodeNo) {
         let mut filter = self.filter.lock();
         if filter.inodes.len() < INODES_MAX {
@@ -102,6 +109,8 @@ impl Watch {
         }
     }
 
+    /// Registers the entry `name` in `dir`, so that a change to it wakes the hook.  Beyond
+    /// `INODES_MAX` names, every change does.
     pub fn add_name(&self, dir: InodeNo, name: &[u8]) {
         // The target of a link can have a longer component, but no directory entry can.
         if name.len() > NAME_MAX {
@@ -115,6 +124,7 @@ impl Watch {
         }
     }
 
+    /// Registers the root directory of a mount, so that the hook is woken if that loses its name.
     pub fn add_root(&self, root: InodeNo) {
         self.filter.lock().roots.insert(root);
     }
@@ -124,6 +134,7 @@ impl Watch {
         self.filter.lock().is_incomplete = true;
     }
 
+    /// Whether the registered inodes or names have reached `INODES_MAX`.
     pub fn is_full(&self) -> bool {
         let filter = self.filter.lock();
         filter.inodes.len().max(filter.name_count) == INODES_MAX
