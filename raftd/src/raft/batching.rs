@@ -46,17 +46,20 @@ impl Batching {
         self.has_paused
     }
 
+    /// Ends the pause, so that the next append is sent at once.
     pub fn resume(&mut self) {
         self.paused_until = None;
     }
 
-    /// Records an append with `bytes` of payload.  No pause follows if it `is_urgent`.
+    /// Records an append with `bytes` of payload, and begins a pause if the follower is not needed
+    /// for commits.  No pause follows an append that is large or `is_urgent`.
     pub fn note_append(&mut self, now: Instant, bytes: usize, is_urgent: bool) {
         self.has_paused = self.is_late && bytes < FULL_BYTES && !is_urgent;
         self.paused_until = self.has_paused.then_some(now + INTERVAL);
     }
 
-    /// Records the acknowledgement of an append that ends with entry `last`.
+    /// Records the acknowledgement of an append that ends with entry `last`.  If that is not
+    /// committed yet, commits depend on this follower, so any pause ends.
     pub fn note_ack(&mut self, last: u64, commit_index: u64) {
         self.is_late = last <= commit_index;
         if !self.is_late {

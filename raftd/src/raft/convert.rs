@@ -108,6 +108,7 @@ impl From<types::Entry> for Entry {
 }
 
 impl Entry {
+    /// Converts an entry from a peer to openraft's type.  Fails if it has an invalid membership.
     fn into_raft(self) -> io::Result<types::Entry> {
         Ok(types::Entry {
             log_id: self.id.into(),

@@ -87,13 +87,15 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(2);
 /// enough for BACKLOG_MAX and the longest supported round trip.
 pub const COMMIT_TIMEOUT: Duration = Duration::from_millis(450);
 
-/// Whether the round trip to `peer` exceeds a flush of this node's log.
+/// Whether the round trip to `peer` takes longer than a flush of this node's log, by enough to make
+/// an early commit worthwhile.
 fn is_distant(peers: &Peers, peer: NodeId) -> bool {
     peers.is_farther_than(peer, GAIN_MIN + peers.me.store.log().flush_time())
 }
 
-/// On the leader: the reply to a request of `follower`.  The offer covers the whole log, and so the
-/// proposals that have preceded the request.
+/// On the leader: offers `follower` an early commit, that is, to count the leader's last entry as
+/// committed once the follower has flushed it too.  That covers the proposals that have preceded
+/// the request.  None if an offer would be unsafe or not worthwhile.
 pub async fn offer(raft: &Raft, leases: &Leases, follower: NodeId) -> Option<PeerMsg> {
     let me = &leases.peers.me;
     let log = me.store.log();
@@ -132,14 +134,16 @@ fn last_if_quorum(state: &RaftState<TypeConfig>, pair: &BTreeSet<NodeId>) -> Opt
     Some((*state.vote_ref(), *state.log_ids.last()?))
 }
 
-/// During a membership change `voters` can have two sets, and both need a majority.
+/// Whether `nodes` are a majority of the voters.  During a membership change `voters` can have two
+/// sets, and both need a majority.
 fn is_quorum(nodes: &BTreeSet<NodeId>, voters: &[BTreeSet<NodeId>]) -> bool {
     let has_majority = |set: &BTreeSet<NodeId>| set.intersection(nodes).count() > set.len() / 2;
     voters.iter().all(has_majority)
 }
 
-/// On the leader: waits until no follower can have committed more than this node knows, and raises
-/// the read index to that.  None if the commit is overdue.
+/// On the leader: waits until the last entry that it has offered for an early commit is committed
+/// here too, and raises the read index to that.  A follower may already have acknowledged that
+/// entry.  None if the commit is overdue.
 pub async fn await_offers(raft: &Raft, leases: &Leases) -> Option<()> {
     let offered = *leases.last_offer.lock();
     if offered.is_some() {
@@ -150,7 +154,8 @@ pub async fn await_offers(raft: &Raft, leases: &Leases) -> Option<()> {
     Some(())
 }
 
-/// On a follower that has sent proposals: wakes `request_offers`, if an offer is worthwhile.
+/// On a follower that has sent proposals: has `request_offers` ask for an early commit, if the
+/// leader is distant enough for that to save time.
 pub fn note_proposal(raft: &Raft, leases: &Leases) {
     let leader = raft.server_metrics().borrow_watched().current_leader;
     let is_supported = leases.peers.me.store.cluster_version() >= SINCE;
@@ -159,7 +164,8 @@ pub fn note_proposal(raft: &Raft, leases: &Leases) {
     }
 }
 
-/// Task: requests the offers, several at a time, and commits them.
+/// Task: on a follower, attempts an early commit whenever `note_proposal` asks for one, several at
+/// a time.  A failure only costs time: the entries are then committed as usual.
 pub async fn request_offers(raft: Raft, leases: Arc<Leases>) {
     let mut attempts = FuturesUnordered::new();
     loop {
@@ -176,6 +182,8 @@ pub async fn request_offers(raft: Raft, leases: Arc<Leases>) {
     }
 }
 
+/// On a follower: asks the leader for its last flushed entry (the offer), waits until that is
+/// flushed here too, and commits it without a further round trip.  No offer is no error.
 async fn commit_offer(raft: &Raft, leases: &Leases) -> io::Result<()> {
     let Some(leader) = raft.server_metrics().borrow_watched().current_leader else {
         return Ok(());

@@ -80,6 +80,7 @@ impl Inbound {
         };
         let mut read = pin!(self.conn.read(on_partial));
         self.was_idle = false;
+        // Note whether the read has to wait: `propose` never holds a batch from a backlog.
         poll_fn(|cx| {
             let polled = read.as_mut().poll(cx);
             self.was_idle |= polled.is_pending();

@@ -103,9 +103,10 @@ impl Leases {
         })
     }
 
-    /// Returns when no read lease covers what `ops` of node `from` may change.  The caller must log
-    /// them without a further wait.  Without `from`, no node's lease is exempt.
+    /// On the leader: returns when no read lease covers what `ops` of node `from` may change.  The
+    /// caller must log them without a further wait.  Without `from`, no node's lease is exempt.
     pub async fn narrow_for(&self, raft: &Raft, from: Option<NodeId>, ops: &[&Op]) {
+        // `narrow` returns true if it has waited, and new leases may have been granted meanwhile.
         while self
             .granted
             .narrow(raft, &self.peers, &self.held, from, ops)
@@ -140,6 +141,7 @@ impl Leases {
         self.transfer_term.store(term, Ordering::SeqCst);
     }
 
+    /// Whether this node has begun a leadership transfer in `term`, which voids its leader lease.
     pub fn began_transfer(&self, term: u64) -> bool {
         self.transfer_term.load(Ordering::SeqCst) == term
     }
@@ -182,6 +184,8 @@ impl Leases {
         voters.iter().map(majority).min().flatten()
     }
 
+    /// Records that follower `id` has acknowledged a request sent at `sent`, which may extend the
+    /// leader lease, and wakes the reads that wait for that.
     pub(super) fn note_ack(&self, id: NodeId, term: u64, sent: Instant) {
         self.peers.note_ack(id, term, sent);
         self.acks.send_replace(());

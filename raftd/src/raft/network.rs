@@ -188,6 +188,7 @@ impl Network {
     }
 }
 
+/// The error for an RPC that could not be sent, after which openraft backs off.
 fn unreachable(e: io::Error) -> RpcError {
     Unreachable::new(&e).into()
 }
@@ -411,6 +412,7 @@ async fn wait_due(until: Option<Instant>, activity: &Activity) {
     }
 }
 
+/// The next item of `input`; None if the stream has ended or is gone.
 async fn next_of<S: Stream + Unpin>(input: &mut Option<S>) -> Option<S::Item> {
     input.as_mut()?.next().await
 }
@@ -523,6 +525,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         if let Ok(link) = self.control() {
             let from = vote.into();
             let first = begins + 1;
+            // If this is lost, openraft's retry sends it again.
             let _ = link.send(PeerMsg::LogGone { from, first }).await;
         }
         let e = io::Error::new(io::ErrorKind::Unsupported, "needs resync");

@@ -184,7 +184,8 @@ impl Proposer {
         })
     }
 
-    /// The first of 2^32 numbers that no other raftd of this node uses.
+    /// The first of 2^32 numbers that no other run of raftd on this node uses, from which callers
+    /// allocate IDs.
     pub fn first_unique(&self) -> u64 {
         self.nonce << 32
     }
@@ -278,8 +279,9 @@ impl Proposer {
         }
     }
 
-    /// Takes the lock that orders speculative operations (acknowledged before their commit), and
-    /// counts them.  Replies sent under it leave in the order of the states that they describe.
+    /// Takes the lock that orders speculative operations (acknowledged before their commit); its
+    /// value counts them.  Replies sent under it leave in the order of the states that they
+    /// describe.
     pub fn order(&self) -> MutexGuard<'_, u64> {
         self.order.lock()
     }
@@ -375,11 +377,12 @@ impl Proposer {
         (found >= len).then(|| concat(payloads.iter()))
     }
 
-    /// The last seq that has its result.
+    /// The sequence number of this node's last operation that has its result.
     pub fn resolved(&self) -> u64 {
         self.resolved.borrow().0
     }
 
+    /// The number of this node's operations that have no result yet, whether sent or not.
     pub fn queued(&self) -> usize {
         self.window.lock().pending.len()
     }
@@ -389,8 +392,9 @@ impl Proposer {
         while self.queued() > most && resolved.changed().await.is_ok() {}
     }
 
-    /// Whether another node's delegation blocks this node's mutations.  False while the window is
-    /// locked, since its holder may be waiting for the metadata.
+    /// Whether another node's delegation blocks this node's mutations.  Returns false instead of
+    /// waiting if the window is locked, since the holder of that lock may be waiting for the
+    /// metadata.
     pub fn is_blocked(&self) -> bool {
         self.window.try_lock().is_some_and(|window| window.blocked)
     }
@@ -421,8 +425,9 @@ impl Proposer {
         }
     }
 
-    /// Whether a pending operation may change an inode in `scope` without revoking this node's read
-    /// lease.  Do not call while holding a metadata view.
+    /// Whether a pending operation of this node may change an inode in `scope` without revoking
+    /// this node's read lease.  A read then cannot rely on that lease.  Do not call while holding a
+    /// metadata view.
     pub fn may_change(&self, scope: &InodeSet) -> bool {
         let window = self.window.lock();
         let meta = self.leases.peers.me.store.meta();
@@ -436,7 +441,9 @@ impl Proposer {
         window.session.is_none() || window.pending.iter().any(may_change)
     }
 
-    /// The inodes that pending operations write to; None if they may change others too.
+    /// The files that this node's pending operations write to, which a mount must not read under
+    /// its share of the read lease.  None if other inodes may change too, or the session is not
+    /// open yet.
     pub fn written_inodes(&self) -> Option<InodeSet> {
         let window = self.window.lock();
         let mut written = Vec::new();

@@ -91,7 +91,8 @@ impl ReadIndex {
         }
     }
 
-    /// A copy with requests of its own, which delay no caller of this one.
+    /// Starts a second `ReadIndex` with its own request task, so that its requests delay no caller
+    /// of this one.
     pub fn separate(&self) -> ReadIndex {
         ReadIndex::start(self.raft.clone(), self.leases.clone(), self.applied.clone())
     }
@@ -136,8 +137,9 @@ impl ReadIndex {
         passed
     }
 
-    /// Gives `client` a share of this node's read lease, if that is worthwhile.  The share excludes
-    /// what the pending operations of `proposer` may change.
+    /// Lets the mount `client` answer some reads itself under this node's read lease, if that is
+    /// worthwhile.  This share of the lease excludes what the pending operations of `proposer` may
+    /// change.
     pub fn share_lease(&self, client: ClientId, proposer: &Proposer) -> Option<SharedLease> {
         let held = &self.leases.held;
         if !held.is_worth_sharing() {
@@ -249,13 +251,15 @@ async fn ask_leader(raft: &Raft, leases: &Leases) -> io::Result<Option<u64>> {
     }
 }
 
-/// The leader's reply to a ReadIndex request.
+/// The read index for a follower; None if this node cannot confirm that it leads.  It covers the
+/// commit index, because a read on the leader can see an entry that is still being applied.
 pub async fn answer(raft: &Raft, leases: &Leases) -> Option<u64> {
     leases.raise_acked_index(leases.peers.me.store.log().commit_index());
     read_index(raft, leases).await
 }
 
-/// On the leader: grants `node` a read lease, unless the leader lease has ended.
+/// On the leader: grants `node` a read lease for cached names and permissions and, with `contents`,
+/// for all reads.  None if the leader lease has ended or is void, or `node` is no member.
 pub fn grant_lease(raft: &Raft, leases: &Leases, node: NodeId, contents: bool) -> Option<Lease> {
     let (term, is_member) = {
         let m = raft.metrics();
@@ -286,8 +290,8 @@ pub fn grant_lease(raft: &Raft, leases: &Leases, node: NodeId, contents: bool) -
     })
 }
 
-/// The length of the contents part for `node`, if that much is `left` of the leader lease.  None if
-/// it would be unsafe, or over when it arrives.
+/// How long a lease for `node` may cover the contents of inodes, if `left` remains of the leader
+/// lease.  None if it would be unsafe, or over when it arrives.
 fn contents_length(peers: &Peers, node: NodeId, left: Duration) -> Option<Duration> {
     if node == peers.me.node {
         return Some(READ_LEASE.min(left));

@@ -37,7 +37,8 @@ pub struct Rounds {
 }
 
 impl Rounds {
-    /// Records that a batch with `bytes` of payload is being logged.
+    /// Records that a batch with `bytes` of payload is being logged.  Until a large one is
+    /// committed, no proposal is held behind it.
     pub fn note_batch(&self, peers: &Peers, bytes: usize) {
         if bytes >= LARGE_BYTES {
             self.last_large
@@ -45,7 +46,9 @@ impl Rounds {
         }
     }
 
-    /// Whether a batch with `bytes` of payload should `wait`.
+    /// Whether a batch with `bytes` of payload should `wait` to share a commit with later ones.  It
+    /// should if it is small and the wait is short: only small entries are uncommitted, and a
+    /// quorum is near.
     pub fn must_hold(&self, peers: &Peers, bytes: usize) -> bool {
         let committed = peers.me.store.log().commit_index();
         let small_round = self.last_large.load(Ordering::Relaxed)..peers.own_last_index();

@@ -83,8 +83,9 @@ pub async fn submit(raft: &Raft, leases: &Leases, from: NodeId, mut batch: Vec<P
     true
 }
 
-/// Removes the flag `POSTPONABLE`, and replaces each such proposal that a slow holder delays.  Its
-/// node then announces it (read_index/announce.rs), and proposes it again.
+/// Narrows the read leases for each proposal that is flagged `POSTPONABLE`, and clears the flag.
+/// If a lease holder is slow, replaces the proposal with `Op::Postponed`, so that it does not delay
+/// later ones.  Its node then announces it (read_index/announce.rs), and proposes it again.
 async fn postpone_slow(raft: &Raft, leases: &Leases, from: NodeId, batch: &mut [Proposal]) {
     let waits = batch.iter_mut().filter_map(|p| {
         let acked = &mut p.origin.as_mut()?.acked;

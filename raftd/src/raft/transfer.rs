@@ -60,6 +60,8 @@ pub async fn transfer_leadership(consensus: &Consensus, to: Target) -> bool {
         .unwrap_or(false)
 }
 
+/// The task of `transfer_leadership`: chooses the target, ends all leases, starts the transfer and
+/// waits briefly for it.  Returns whether it was begun, not whether it succeeded.
 async fn transfer(consensus: Consensus, to: Target) -> bool {
     let raft = &consensus.raft;
     let peers = &consensus.peers;

@@ -72,7 +72,8 @@ pub(super) struct BulkPermit {
 }
 
 impl Meter {
-    /// The write may exceed the limit, which probes for more.
+    /// Counts a write of `len` bytes as in flight; None if the limit is reached already.  The write
+    /// itself may exceed the limit, which tests whether more would fit.
     fn admit(&mut self, len: usize) -> Option<Write> {
         let behind = Some(self.in_flight).filter(|bytes| *bytes < self.limit.max(LIMIT_MIN))?;
         self.in_flight += len;
@@ -83,7 +84,9 @@ impl Meter {
         })
     }
 
-    /// A write that was refused or has expired can only lower the limit.
+    /// Ends a write that took `latency`, and adjusts the limit towards the bytes that the cluster
+    /// commits within the target latency.  A write that was refused or has expired (not
+    /// `is_committed`) can only lower the limit.
     fn complete(&mut self, write: Write, latency: Duration, is_committed: bool) {
         let len = write.len;
         let behind = write.behind;
@@ -110,6 +113,8 @@ impl Meter {
 }
 
 impl BulkWindow {
+    /// Waits until a large write of `len` bytes may be in flight.  Waiters are served in order of
+    /// arrival.
     pub async fn acquire(self: &Arc<Self>, len: usize) -> BulkPermit {
         let _turn = self.turn.lock().await;
         loop {
@@ -120,12 +125,16 @@ impl BulkWindow {
         }
     }
 
+    /// Admits a large write of `len` bytes; None if the limit is reached or another writer is
+    /// waiting.
     pub fn try_acquire(self: &Arc<Self>, len: usize) -> Option<BulkPermit> {
         let _turn = self.turn.try_lock().ok()?;
         self.admit(len)
     }
 
-    /// Records the commit of any proposal of this node.  `route` changes with the leader.
+    /// Records the `latency` of any committed proposal of this node, and marks its `permit`, if it
+    /// has one, as committed.  `route` changes with the leader, and the lowest latency is then
+    /// measured anew.
     pub fn committed(&self, permit: Option<&mut BulkPermit>, route: u64, latency: Duration) {
         let mut meter = self.meter.lock();
         let old = meter.shortest.filter(|_| meter.route == route);
@@ -136,7 +145,8 @@ impl BulkWindow {
         }
     }
 
-    /// Records the commit of another node's payload.
+    /// Counts `len` applied payload bytes of another node.  A write that has waited behind those is
+    /// no measure of the latency without load.
     pub fn count_foreign(&self, len: u32) {
         self.meter.lock().foreign += u64::from(len);
     }
@@ -153,6 +163,8 @@ impl BulkWindow {
 }
 
 impl Drop for BulkPermit {
+    /// Returns the bytes to the window, which adjusts its limit by their latency, and wakes a
+    /// waiter.
     fn drop(&mut self) {
         let meter = &self.window.meter;
         let latency = self.since.elapsed();

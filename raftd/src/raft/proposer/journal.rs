@@ -137,7 +137,8 @@ impl Row {
         self.0.get(word).map_or(0, |w| w.load(Ordering::Acquire))
     }
 
-    /// The stores keep their order, so that the row is valid wherever the process dies.
+    /// Stores one word.  The stores keep their order, so that the row is valid wherever the process
+    /// dies.
     fn set(self, word: usize, value: u64) {
         if let Some(word) = self.0.get(word) {
             word.store(value, Ordering::Release);
@@ -166,12 +167,16 @@ fn replace(word: &AtomicU64, old: u64, new: u64) -> bool {
 }
 
 impl Journal {
+    /// Maps the shared memory `object`, which the parent keeps across restarts of raftd, as the
+    /// journal.
     pub fn map(object: OwnedFd) -> io::Result<Journal> {
         let words = common::sys::shared::map(object, WORDS)?;
         Ok(Journal::open(words))
     }
 
-    /// A journal of another layout is started afresh; the results of earlier requests are unknown.
+    /// Takes over the journal that the previous raftd has left in `words`, and marks the requests
+    /// that it never sent as not executed.  A journal of another layout is started afresh; the
+    /// results of earlier requests are then unknown.
     fn open(words: &'static [AtomicU64]) -> Journal {
         let journal = Journal(words);
         let magic = journal.get(Header::Magic);
@@ -206,6 +211,7 @@ impl Journal {
         numbers.map(move |number| Slot { journal, number })
     }
 
+    /// The session that the journal records, for a new raftd to continue; None if there is none.
     pub fn saved_session(self) -> Option<SavedSession> {
         let saved = SavedSession {
             id: SessionId(self.get(Header::Session)),
@@ -221,6 +227,7 @@ impl Journal {
         self.get(Header::First) != 0
     }
 
+    /// Records a newly opened session.  Its ID is stored last, because that makes the record valid.
     pub(super) fn begin_session(self, id: SessionId, nonce: u64) {
         self.set(Header::First, 1);
         self.set(Header::Sent, 0);
@@ -235,17 +242,20 @@ impl Journal {
         self.set(Header::Session, 0);
     }
 
-    /// Call this before the proposals up to `seq` are sent.
+    /// Records that the proposals up to sequence number `seq` may have reached the leader.  Call
+    /// this before they are sent.
     pub(super) fn sending(self, seq: u64) {
         self.set(Header::Sent, seq.max(self.get(Header::Sent)));
     }
 
-    /// Call this after the results of all seqs below `first` are recorded.
+    /// Records `first` as the oldest sequence number without a result.  Call this after the results
+    /// of all earlier ones are recorded.
     pub(super) fn resolved(self, first: u64) {
         self.set(Header::First, first);
     }
 
-    /// Records that `request` is proposed as `seq`.
+    /// Records that a mount's request is proposed with sequence number `seq`, and returns the slot
+    /// for its result.  Once the ring is full, this overwrites the oldest slot.
     pub(super) fn add(self, (mount, request): RequestKey, seq: u64) -> Slot {
         let journal = self;
         let number = self.get(Header::Used);
@@ -253,6 +263,7 @@ impl Journal {
         if number >= SLOTS {
             self.set(Header::Overwritten, slot.get(Field::Time));
         }
+        // The slot counts as empty until it is complete, in case raftd dies in between.
         slot.set(Field::Kind, Kind::Empty as u64);
         slot.set(Field::Mount, mount.0);
         slot.set(Field::Request, request.0);
@@ -263,14 +274,17 @@ impl Journal {
         slot
     }
 
-    /// The slots from `first` on whose operations may still be applied, with their seqs.
+    /// The slots whose operations may still be applied, with their sequence numbers, from number
+    /// `first` on.
     pub(super) fn unresolved(self, first: u64) -> impl Iterator<Item = (u64, Slot)> {
         let open = self.slots().filter(|slot| slot.is_unresolved());
         let open = open.map(|slot| (slot.get(Field::Seq), slot));
         open.filter(move |(seq, _)| *seq >= first)
     }
 
-    /// The result of a request that fused first sent at `sent` on the boot clock.
+    /// The result of a request that fused first sent at `sent` on the boot clock.  A request
+    /// without a slot was not executed, unless it is so old that its slot may have been
+    /// overwritten.
     pub(super) fn find(self, (mount, request): RequestKey, sent: Duration) -> Receipt {
         let is_it = |slot: &Slot| {
             slot.get(Field::Request) == request.0
@@ -284,7 +298,8 @@ impl Journal {
         }
     }
 
-    /// Fails and counts the speculative operations that are left once no proposal is pending.
+    /// Marks the operations that were acknowledged but never committed as lost, so that the next
+    /// fsync(2) of their mounts fails.  Returns their number.  Call it once no proposal is pending.
     pub fn fail_speculative(self) -> usize {
         let mut count = 0;
         for slot in self.slots().filter(|slot| slot.is_speculative()) {
@@ -309,6 +324,8 @@ impl Journal {
         })
     }
 
+    /// Turns the lost operations into ordinary failures, and resets their count, which ends the
+    /// alarm.
     pub(super) fn clear_losses(self) {
         for slot in self.slots().filter(|slot| slot.kind() == Kind::Lost) {
             slot.record(Receipt::Failed(FsError::Io));
@@ -325,6 +342,8 @@ impl Journal {
         self.set(Header::Losses, count);
     }
 
+    /// The words at the end of the journal: each is 0, or the key of a mount whose next fsync(2)
+    /// must report a lost change.
     fn unreported(self) -> impl Iterator<Item = &'static AtomicU64> {
         self.0.iter().skip(WORDS - UNREPORTED)
     }
@@ -356,7 +375,7 @@ impl Journal {
         }
     }
 
-    /// Frees the words of the mounts that are not `live`.
+    /// Forgets the unreported losses of the mounts that are not `live`, which frees their words.
     pub fn retain_unreported(self, live: &[MountKey]) {
         for word in self.unreported() {
             let key = word.load(Ordering::SeqCst);
@@ -368,6 +387,7 @@ impl Journal {
 }
 
 impl From<&Outcome> for Receipt {
+    /// Reduces the result of an operation to the part that fits in a slot of the journal.
     fn from(outcome: &Outcome) -> Receipt {
         match *outcome {
             // A mutation gets this only from `Op::Postponed`.
@@ -388,6 +408,7 @@ impl From<&Outcome> for Receipt {
 }
 
 impl Slot {
+    /// The words of this slot.  Row 0 is the header, and the slots form a ring behind it.
     fn row(self) -> Row {
         let at = (1 + (self.number % SLOTS) as usize) * ROW;
         Row(self.journal.0.get(at..at + ROW).unwrap_or_default())
@@ -397,6 +418,7 @@ impl Slot {
         self.row().get(field as usize)
     }
 
+    /// Stores a field, unless the ring has wrapped and a newer proposal has this slot's row.
     fn set(self, field: Field, value: u64) {
         if self.journal.get(Header::Used).saturating_sub(self.number) <= SLOTS {
             self.row().set(field as usize, value);
@@ -432,6 +454,7 @@ impl Slot {
         self.is_speculative() || self.kind() == Kind::Pending
     }
 
+    /// Decodes the result in this slot.  One that is unknown or lost reads as an I/O error.
     fn receipt(self) -> Receipt {
         let ino = InodeNo(self.get(Field::Ino));
         let value = self.get(Field::Value);
@@ -452,6 +475,8 @@ impl Slot {
         }
     }
 
+    /// Encodes `receipt` in this slot; `flags` is 0 or `SPECULATIVE`.  The kind is stored last, so
+    /// that it never describes fields that are not written yet.
     fn put(self, receipt: Receipt, flags: u64) {
         let none = InodeNo(0);
         let (kind, ino, value) = match receipt {
@@ -477,7 +502,8 @@ impl Slot {
         self.put(receipt, 0);
     }
 
-    /// Records that the operation has failed, although it may have been acknowledged.
+    /// Records that the operation has failed: as lost if it was acknowledged before its commit, and
+    /// otherwise as an I/O error.
     pub(super) fn abandon(self) {
         if self.is_speculative() {
             self.set(Field::Kind, Kind::Lost as u64);
@@ -492,7 +518,8 @@ impl Slot {
         self.put(receipt, SPECULATIVE);
     }
 
-    /// Records that the operation was executed, although its result is no longer stored.
+    /// Records that the operation was executed, although the state machine no longer has its
+    /// result.  A predicted result becomes final; without one, the request gets an I/O error.
     pub(super) fn confirm(self) {
         self.record(self.receipt());
     }

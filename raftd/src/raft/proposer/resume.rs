@@ -32,7 +32,10 @@ use std::time::Duration;
 const FILLERS_MAX: u64 = 1 << 20;
 
 impl Window {
-    /// Queues the fillers for the saved session, if there is one.  They wait for `resume_session`.
+    /// Queues a filler for each proposal that the previous raftd has left unresolved: an operation
+    /// with the same sequence number that always fails, and so reveals whether the original was
+    /// executed.  The fillers wait for `resume_session`.  Without a usable saved session, ends
+    /// that.
     pub(super) fn add_fillers(&mut self) {
         let saved = self.journal.saved_session();
         let Some(saved) = saved.filter(|s| s.sent.saturating_sub(s.first) < FILLERS_MAX) else {
@@ -52,12 +55,15 @@ impl Window {
         }
     }
 
+    /// Whether the oldest pending operation is a filler, which stands for a proposal of the
+    /// previous raftd.
     pub(super) fn awaits_filler(&self) -> bool {
         self.pending.front().is_some_and(|first| first.is_filler)
     }
 
-    /// Records what has become of the proposal that `filler` stands for.  `outcome` is None if that
-    /// was executed and its result is no longer stored.
+    /// Records in the journal what has become of the previous raftd's proposal that `filler` stands
+    /// for.  `Invalid` means that the filler was executed in its place.  `outcome` is None if the
+    /// proposal was executed and its result is no longer stored.
     pub(super) fn record_filler(&mut self, filler: &Pending, outcome: Option<&Outcome>) {
         let is_speculative = filler.slot.is_some_and(|slot| slot.is_speculative());
         if matches!(outcome, Some(Err(e)) if is_speculative || *e == FsError::Invalid) {
@@ -85,8 +91,8 @@ impl Proposer {
         self.journal
     }
 
-    /// Continues the `saved` session if `record`, its state in the up-to-date log, allows that.
-    /// Otherwise `run` opens a new one.
+    /// Continues the previous raftd's `saved` session if `record`, its state in the up-to-date log,
+    /// allows that.  Otherwise discards the session and returns false, and `run` opens a new one.
     pub fn resume_session(&self, saved: SavedSession, record: Option<SessionRecord>) -> bool {
         let own = (self.leases.peers.me.node, saved.nonce, self.lease);
         // After a forced recovery the log may lack seqs that were resolved.
@@ -106,6 +112,8 @@ impl Proposer {
         false
     }
 
+    /// Clears the journal's record of lost changes, under the window's lock, which guards its
+    /// slots.
     pub fn clear_losses(&self) {
         let _window = self.window.lock();
         self.journal.clear_losses();

@@ -284,22 +284,27 @@ impl Proposer {
         }
     }
 
-    /// On the leader: whether there are operations that should wait for the round in flight.
+    /// On the leader: whether the unsent operations are few and small, and should wait for the
+    /// replication in flight, so that they share the next commit with later ones (round.rs).
     fn must_hold(&self, window: &Window) -> bool {
         let (ops, bytes) = window.unsent(DELAY.ops);
         (1..DELAY.ops).contains(&ops) && self.leases.rounds.must_hold(&self.leases.peers, bytes)
     }
 
+    /// Queues `batch` on the link to the leader, and asks for an early commit if that is
+    /// worthwhile.
     async fn send_remote(&self, link: &Link, batch: Vec<Proposal>) -> io::Result<()> {
         link.send(PeerMsg::Propose(batch)).await?;
         early_commit::note_proposal(&self.raft, &self.leases);
         Ok(())
     }
 
+    /// Appends `batch` to this node's own log; false if this node is not the leader.
     async fn submit_locally(&self, batch: Vec<Proposal>) -> bool {
         submit(&self.raft, &self.leases, self.leases.peers.me.node, batch).await
     }
 
+    /// Builds the proposal that opens this node's session.
     fn open_session(&self) -> Proposal {
         Proposal {
             origin: None,

@@ -38,7 +38,9 @@ impl Proposer {
         self.speculating.load(Ordering::SeqCst)
     }
 
-    /// Allows acknowledging before the commit; false if the results would miss a pending mutation.
+    /// Allows acknowledging operations before their commit.  Returns false, and forbids it, while a
+    /// mutation is pending, because the results would miss that.  `_order` proves that the caller
+    /// holds the order lock.
     pub fn begin_speculation(&self, _order: &MutexGuard<'_, u64>) -> bool {
         let is_idle = !self.has_mutations();
         self.speculating.store(is_idle, Ordering::SeqCst);

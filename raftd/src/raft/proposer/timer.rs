@@ -23,6 +23,8 @@ use std::time::Duration;
 pub struct BatchTimer<'a>(&'a Proposer);
 
 impl<'a> BatchTimer<'a> {
+    /// Makes the calling thread responsible for sending delayed batches: it must call `poll` until
+    /// it drops the timer.
     pub fn new(proposer: &'a Proposer) -> Self {
         proposer.window.lock().timers += 1;
         BatchTimer(proposer)
@@ -44,6 +46,7 @@ impl<'a> BatchTimer<'a> {
 }
 
 impl Drop for BatchTimer<'_> {
+    /// Hands any remaining batching delay back to the sending task.
     fn drop(&mut self) {
         let mut window = self.0.window.lock();
         window.timers -= 1;

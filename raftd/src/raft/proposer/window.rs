@@ -213,6 +213,7 @@ impl Window {
         self.probe = Some(self.last());
     }
 
+    /// Whether the unsent operations are still being held back to form a batch.
     pub fn is_delayed(&self) -> bool {
         self.delay_until.is_some_and(|until| Instant::now() < until)
     }
@@ -232,7 +233,8 @@ impl Window {
 
     /// The next proposals for the leader, and the last sequence number in them.  Consecutive
     /// operations are joined into one log entry where possible.  While another node's write
-    /// delegation blocks this node, the batch ends before the first mutation.
+    /// delegation blocks this node, the batch ends before the first mutation.  The journal records
+    /// them as possibly sent.
     pub fn batch(&self) -> (Vec<Proposal>, Option<u64>) {
         debug_assert!(self.sent <= self.last(), "an issued seq is never dropped");
         let Some(session) = self.session else {
@@ -320,8 +322,8 @@ impl Pending {
         self.done.take()
     }
 
-    /// Whether this can follow `other` in one log entry.  They must be for one client, and either
-    /// speculative under one delegation or fit for a group.
+    /// Whether this operation can follow `other` in one log entry.  Both must have the same client
+    /// and privilege, and be either speculative under one delegation or fit for an `Op::Group`.
     fn can_join(&self, other: &Pending) -> bool {
         let fit = match (&self.op, &other.op) {
             (Op::Batch { delegation: a, .. }, Op::Batch { delegation: b, .. }) => a == b,

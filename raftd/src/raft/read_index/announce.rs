@@ -59,7 +59,9 @@ impl Default for Announcements {
 }
 
 impl ReadIndex {
-    /// Announces `op`, if that is worthwhile, and returns any wait for the holders.
+    /// Asks the leader to narrow the other nodes' read leases for `op` before it is proposed,
+    /// unless the leader is distant, too many such requests are in flight, or an earlier one covers
+    /// `op`.  Returns a future if the caller has to wait for the holders of those leases.
     pub fn announce(&self, op: &Op) -> Option<Release> {
         let is_near = self.leader().is_some_and(|leader| self.is_near(leader));
         let has_slot = self.announced.slots.available_permits() > 0;
@@ -70,16 +72,20 @@ impl ReadIndex {
         (&mut wait).now_or_never().is_none().then_some(wait)
     }
 
-    /// Whether the leader may find that `op` must wait for a cache, and can then postpone it.
+    /// Whether the leader may have to wait for another node's cache before it logs `op`, and can
+    /// then postpone it.  That is so unless `op` is announced.
     pub fn may_postpone(&self, op: &Op) -> bool {
         !self.is_announced(op)
     }
 
-    /// Like `may_postpone`, but only if the leader is too distant for `announce`.
+    /// Whether `op` is not announced, and the leader is too distant for `announce`.  The leader
+    /// then finds out itself whether `op` must wait for a cache.
     pub fn is_left_to_leader(&self, op: &Op) -> bool {
         self.may_postpone(op) && self.leader().is_some_and(|leader| !self.is_near(leader))
     }
 
+    /// Whether `op` needs no announcement to the leader: it changes nothing that is cached, or a
+    /// recent announcement has had all of that excluded from the leases.
     fn is_announced(&self, op: &Op) -> bool {
         let scope = CacheScope::changed_by(op);
         let is_kept =
@@ -87,7 +93,9 @@ impl ReadIndex {
         scope.is_empty() || self.announced.last.lock().as_ref().is_some_and(is_kept)
     }
 
-    /// Announces `op` at any distance, unless an earlier announcement covers it.
+    /// Has the leader, however distant, narrow the other nodes' read leases for `op`, unless an
+    /// earlier announcement covers it.  A failure is ignored: the leader checks each proposal
+    /// again.
     pub async fn await_holders(self, op: Op) {
         let _slot = self.announced.slots.acquire().await;
         let began = Instant::now();
@@ -116,6 +124,8 @@ impl ReadIndex {
         }
     }
 
+    /// Whether a round trip to `leader` is cheap enough for an announcement: it is very short, or a
+    /// small part of the round trip to the most distant member.
     fn is_near(&self, leader: NodeId) -> bool {
         let peers = self.peers();
         let rtt = |node: &NodeId| peers.view(*node).and_then(|view| view.round_trip);
@@ -130,6 +140,8 @@ impl ReadIndex {
         leader == peers.me.node || rtt(&leader).is_some_and(is_short)
     }
 
+    /// Asks `leader`, which may be this node, to narrow the read leases for `op`.  Returns what the
+    /// leader now excludes from them for this node's changes; None if the request fails.
     async fn send_announcement(&self, leader: NodeId, op: Op) -> Option<CacheScope> {
         if leader == self.peers().me.node {
             return self.answer_announcement(leader, &op).await;

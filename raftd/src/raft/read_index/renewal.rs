@@ -24,7 +24,8 @@ use futures_util::FutureExt;
 use std::pin::pin;
 
 impl ReadIndex {
-    /// Task: asks for a lease whenever one is due.  At a distance several requests are in flight.
+    /// Task: asks the leader for a read lease whenever one is due.  If the leader is distant,
+    /// several requests are in flight.
     pub async fn renew_lease(self) {
         let held = self.held_lease();
         let mut requests = FuturesUnordered::new();
@@ -46,6 +47,8 @@ impl ReadIndex {
         }
     }
 
+    /// Waits until the next request for a lease: a heartbeat if this node has read recently, and
+    /// otherwise until a lease is wanted.  The first pause limits the rate of requests.
     async fn until_due(&self) {
         sleep(RETRY).await;
         if self.held_lease().wants_contents() {
@@ -55,6 +58,8 @@ impl ReadIndex {
         }
     }
 
+    /// Asks the leader, which may be this node, for a read lease, and waits until this node has
+    /// applied the index from which it holds.  None if either fails.
     async fn request_lease(&self) -> Option<Lease> {
         let leader = self.leader()?;
         let peers = self.peers();

@@ -86,13 +86,15 @@ impl Default for GrantedLeases {
 }
 
 impl GrantedLeases {
-    /// Call this at each heartbeat, so that the start of a term is noticed soon.
+    /// Updates the table of leases, as every access to it does.  Call this at each heartbeat, so
+    /// that the start of a term is noticed soon.
     pub fn tick(&self, raft: &Raft) {
         drop(self.table(raft));
     }
 
-    /// The table without what has expired, and with the leases that an earlier leader, or this one
-    /// before its restart, may have granted.
+    /// Locks the table of leases and brings it up to date: drops what has expired and, in a new
+    /// term, assumes that every node has a lease from an earlier leader, or from this one before
+    /// its restart.
     fn table(&self, raft: &Raft) -> MutexGuard<'_, Table> {
         let mut guard = self.table.lock();
         let now = Instant::now();
@@ -130,7 +132,8 @@ impl GrantedLeases {
         guard
     }
 
-    /// Grants `node` a lease, and returns what it excludes.
+    /// Records a lease of these `lengths` for `node`, and returns what it excludes: all that is
+    /// being changed or is delegated.  None if the metadata cannot be read.
     pub fn grant(
         &self,
         raft: &Raft,
@@ -162,7 +165,8 @@ impl GrantedLeases {
         }
     }
 
-    /// The names and permissions that `from` has just changed or announced.
+    /// The names and permissions that new leases exclude because node `from` has just changed or
+    /// announced them.
     pub fn excluded_by(&self, from: NodeId) -> CacheScope {
         self.table.lock().periods.excluded_by(Some(from))
     }
@@ -204,6 +208,8 @@ impl GrantedLeases {
 }
 
 impl Table {
+    /// Records a lease of `node` for all but `except`.  `ends` are the ends of its contents part
+    /// and of its cache part.
     fn add(&mut self, node: NodeId, ends: [Instant; 2], except: LeaseScope) {
         let [contents_until, cache_until] = ends;
         self.last += 1;
@@ -216,8 +222,9 @@ impl Table {
         });
     }
 
-    /// Excludes what `ops` may change from future leases, and finds the present ones that cover it.
-    /// A holder gives up all that is being changed, so that it is asked less often.
+    /// Excludes what `ops` of node `from` may change from future leases, and returns what the
+    /// holders of present ones must give up.  A holder gives up all that is being changed, so that
+    /// it is asked less often.
     fn note_proposed(&mut self, peers: &Peers, from: Option<NodeId>, ops: &[&Op]) -> Conflicts {
         let store = &peers.me.store;
         let now = Instant::now();
@@ -268,7 +275,8 @@ impl Table {
     }
 }
 
-/// Some if `node` has confirmed that it no longer uses `scope`.
+/// Asks `node`, which may be this one, to give up `scope` of its read lease.  Some if it has
+/// confirmed that it no longer uses that.
 async fn ask_holder(
     peers: &Peers,
     held: &HeldLease,

@@ -69,11 +69,14 @@ struct State {
     caches: Caches,
 }
 
+/// The time on the boot clock, which keeps running during a suspend, so that no lease outlasts one.
 pub fn now() -> Duration {
     boottime().unwrap_or_else(|e| common::fatal!(e, "clock_gettime"))
 }
 
 impl Default for HeldLease {
+    /// Starts without a lease.  The mounts may still cache under the lease of the previous raftd,
+    /// so recalls wait until that must have ended.
     fn default() -> Self {
         let mut state = State::default();
         state.caches.inherited = now() + READ_LEASE_MAX;
@@ -87,12 +90,13 @@ impl Default for HeldLease {
     }
 }
 
+/// Adds `other` to `own`.  Contents with more than `RANGES_MAX` ranges become all inodes.
 fn add(own: &mut LeaseScope, other: &LeaseScope) {
     own.contents.add_within(&other.contents, RANGES_MAX);
     own.cache.add(&other.cache);
 }
 
-/// A peer's `scope`, sorted, and widened if it is too large.
+/// A copy of `scope`, which has come from a peer: sorted, and widened if it is too large.
 fn limited(scope: &LeaseScope) -> LeaseScope {
     let mut limited = LeaseScope::default();
     add(&mut limited, scope);
@@ -100,8 +104,9 @@ fn limited(scope: &LeaseScope) -> LeaseScope {
 }
 
 impl HeldLease {
-    /// The index that must be applied before the contents of `scope` are read; None if the leader
-    /// must be asked.  Also counts the read.
+    /// If the lease covers a read of the inodes in `scope`, returns the index that must be applied
+    /// first; None if the leader must be asked.  Also records the read, which keeps the lease
+    /// renewed.
     pub fn check(&self, scope: &InodeSet) -> Option<u64> {
         let mut state = self.state.lock();
         let now = now();
@@ -113,7 +118,8 @@ impl HeldLease {
         is_leased.then_some(state.index)
     }
 
-    /// Whether this node has read so recently that it should keep a contents part.
+    /// Whether this node has read so recently that its lease should cover the contents of inodes,
+    /// and not only cached names and permissions.
     pub fn wants_contents(&self) -> bool {
         now() < self.state.lock().reads_until
     }
@@ -128,7 +134,8 @@ impl HeldLease {
         }
     }
 
-    /// Gives up `scope` for the leader, and waits until no mount uses it.
+    /// Gives up `scope` of this node's lease at the leader's request, and waits until no mount uses
+    /// it.
     pub async fn narrow(&self, scope: &LeaseScope) {
         let scope = limited(scope);
         self.exclude(&scope);
@@ -137,7 +144,8 @@ impl HeldLease {
         }
     }
 
-    /// Begins a request for a lease, unless none is due, and returns its number.
+    /// Registers a request for a lease, and returns its number.  None if no request is due: this
+    /// node has not read recently, and the lease on its caches is not about to end.
     pub fn begin_request(&self) -> Option<u64> {
         let state = &mut *self.state.lock();
         let now = now();
@@ -150,6 +158,7 @@ impl HeldLease {
         })
     }
 
+    /// Forgets the request for a lease that `begin_request` has registered as `number`.
     pub fn end_request(&self, number: u64) {
         self.state.lock().requests.remove(&number);
     }

@@ -54,7 +54,8 @@ pub struct Excluded {
 }
 
 impl Periods {
-    /// Drops the periods whose entries are all applied.
+    /// Drops the periods whose log entries are all applied, so that new leases cover their changes
+    /// again.  A period's last index is known only `APPEND_TIME_MAX` after its end.
     pub fn expire(&mut self, log: LogProgress, now: Instant) {
         self.0.retain_mut(|period| {
             if period.end + APPEND_TIME_MAX <= now {
@@ -64,7 +65,8 @@ impl Periods {
         });
     }
 
-    /// What a new lease of `node` must exclude.
+    /// The names and permissions that a new lease of `node` must exclude: those that are delegated
+    /// to other nodes, and those of recent changes from which `node` is not exempt.
     pub fn excluded_for(&self, v: &View<'_>, node: NodeId) -> MetaResult<CacheScope> {
         let mut except = delegated_to_others(v, node)?;
         let changes = self.0.iter().flat_map(|period| &period.changes);
@@ -74,7 +76,8 @@ impl Periods {
         Ok(except)
     }
 
-    /// All that the last period excludes because of `from`.
+    /// The names and permissions that the newest period excludes from leases because of the changes
+    /// of node `from`.
     pub fn excluded_by(&self, from: Option<NodeId>) -> CacheScope {
         let changed = self.0.back().and_then(|period| period.changes.get(&from));
         changed.cloned().unwrap_or_default()

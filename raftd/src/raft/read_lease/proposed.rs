@@ -50,6 +50,9 @@ pub struct Proposed<'a> {
 }
 
 impl<'a> Proposed<'a> {
+    /// Collects the cached names and permissions that `ops` may change, and the names that they may
+    /// take from a directory.  Transactions name their files by path, and are set aside for
+    /// `resolve`.
     pub fn new(ops: &[&'a Op]) -> Proposed<'a> {
         let mut new = Proposed::default();
         for op in ops {
@@ -69,6 +72,8 @@ impl<'a> Proposed<'a> {
         self.scope.is_empty() && self.components.moved.is_empty() && self.transactions.is_empty()
     }
 
+    /// Records a hash of each name that `op` may take from a directory, which would lead a path
+    /// through that name elsewhere.
     fn note_moves(&mut self, op: &Op) {
         let moved = &mut self.components.moved;
         if let Class::ByPath(transaction) = op.describe() {

@@ -82,7 +82,8 @@ struct Period {
 }
 
 impl WriteSet {
-    /// `logged` is when the last proposal was submitted.
+    /// A set of all inodes, because earlier proposals were not tracked.  `logged` is when the last
+    /// of those was submitted.
     pub fn new(logged: Option<Instant>) -> WriteSet {
         WriteSet {
             scope: InodeSet::all(),
@@ -121,8 +122,8 @@ impl WriteSet {
     }
 
     /// Before `ops` are logged: adds the inodes that they may change to the write set, and returns
-    /// those that no lease may cover.  Any change also adds all unallocated inode numbers, for the files that it may create.
-    /// With `are_own`, the node has proposed them.
+    /// those that no lease may cover.  Any change also adds all unallocated inode numbers, for the
+    /// files that it may create.  With `are_own`, the node that holds the leases has proposed them.
     pub fn note_proposed(
         &mut self,
         meta: &Meta,
@@ -177,15 +178,17 @@ impl WriteSet {
         changed
     }
 
-    /// Like `note_proposed`, for operations that may change any inode.
+    /// Before operations that may change any inode are logged: extends the write set to all inodes,
+    /// and returns that.
     pub fn note_unpredictable(&mut self, now: Instant) -> InodeSet {
         self.logged = Some(now);
         self.scope = InodeSet::all();
         InodeSet::all()
     }
 
-    /// What a node is to give up because its lease covers `changed`: the whole set, with the blocks
-    /// of those inodes.
+    /// Adds `changed` to the set, with each block of inode numbers in which several have changed.
+    /// Returns the whole set, which a node whose lease covers `changed` must give up, so that it is
+    /// asked less often.
     pub fn widen(&mut self, changed: &InodeSet) -> InodeSet {
         let mut wider = self.scope.clone();
         wider.subtract(&self.unallocated);
@@ -239,7 +242,8 @@ impl WriteSet {
     }
 }
 
-/// Adds the block of each range in `new` to `changed`, if that has enough of it already.
+/// For each range in `new`: adds its whole aligned block of inode numbers to `changed`, if
+/// `BLOCK_CHANGES` inodes of that block are there already.  The others are likely to follow.
 pub(super) fn fill_blocks(changed: &mut InodeSet, new: &InodeSet) {
     for range in new
         .clone()
@@ -272,6 +276,8 @@ fn delegated(v: &View<'_>) -> Result<InodeSet, MetaError> {
     Ok(held)
 }
 
+/// Whether the cluster version lets the move of a directory exclude only the inodes that it changes
+/// from leases, instead of all inodes.
 fn has_narrow_moves(v: &View<'_>) -> bool {
     member::cluster_version(v).is_ok_and(|version| version >= NARROW_MOVES_SINCE)
 }

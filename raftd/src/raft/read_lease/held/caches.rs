@@ -34,8 +34,10 @@ pub type Release = BoxFuture<'static, ()>;
 
 /// A mount that caches.
 pub trait Holder: Send + Sync {
-    /// None if it has nothing of `scope`.
+    /// Makes the mount drop what it has cached of `scope`.  Returns the wait for that; None if it
+    /// has nothing of `scope`.
     fn recall(self: Arc<Self>, scope: &CacheScope) -> Option<Release>;
+    /// Tells the mount that the lease has a new end.
     fn note_renewal(&self);
 }
 
@@ -70,7 +72,8 @@ pub struct LocalChange {
 }
 
 impl LocalChange {
-    /// Call this before the reply to the change, with an index that is at least that of its entry.
+    /// Ends the change, and allows TTLs again only for state as of `index` or later.  Call this
+    /// before the reply to the change, with an index that is at least that of its entry.
     pub fn end(self, index: u64) {
         let caches = &mut self.held.state.lock().caches;
         caches.local_index = caches.local_index.max(index);
@@ -84,13 +87,15 @@ impl Drop for LocalChange {
 }
 
 impl Holders {
+    /// The mounts that cache, except the client `exempt`.
     fn all_but(&self, exempt: Option<u64>) -> Vec<Arc<dyn Holder>> {
         let holders = self.0.lock();
         let others = holders.iter().filter(|(id, _)| Some(**id) != exempt);
         others.map(|(_, holder)| holder.clone()).collect()
     }
 
-    /// `scope` must be excluded from new grants.
+    /// Makes all mounts but `exempt` drop `scope` from their caches, and returns the waits for
+    /// that.  `scope` must be excluded from new grants already.
     fn recall(&self, scope: &CacheScope, exempt: Option<u64>) -> Vec<Release> {
         let holders = self.all_but(exempt).into_iter();
         holders.filter_map(|holder| holder.recall(scope)).collect()
@@ -102,6 +107,8 @@ impl Holders {
 }
 
 impl HeldLease {
+    /// Whether the lease lets a mount cache `scope` as read at log `index`.  Also asks for a
+    /// renewal if the lease ends soon.
     fn is_covered(&self, state: &State, scope: &CacheScope, index: u64) -> bool {
         let now = now();
         if state.cache_until < now + RENEW_AT {
@@ -111,12 +118,14 @@ impl HeldLease {
     }
 
     /// Whether `scope`, as of log `index`, misses no change that another node has acknowledged.
+    /// Also asks for a renewal if the lease ends soon.
     pub fn covers(&self, scope: &CacheScope, index: u64) -> bool {
         self.is_covered(&self.state.lock(), scope, index)
     }
 
-    /// Lets a holder cache the names in `dir` and the permissions of `inodes`, as of `index`, until
-    /// the end of the lease or a recall.
+    /// Until when the mount `client` may cache the names in `dir` and the permissions of `inodes`,
+    /// as read at `index`, unless they are recalled.  A time is zero if the lease does not cover
+    /// them, or a change by this node may have outdated them.
     pub fn grant(
         &self,
         client: u64,
@@ -140,17 +149,20 @@ impl HeldLease {
         }
     }
 
-    /// The end of the cache part; zero if it covers nothing.
+    /// When the lease on cached names and permissions ends, on the boot clock; zero if it covers
+    /// nothing.
     pub fn end(&self) -> Duration {
         let state = self.state.lock();
         state.cache_until * u32::from(!state.except.cache.access.is_all())
     }
 
+    /// Registers the mount `client` as one that caches, so that it gets recalls and renewals.
     pub fn add_holder(&self, client: u64, holder: Arc<dyn Holder>) {
         self.holders.0.lock().insert(client, holder);
     }
 
-    /// Changes then wait until `ttls_end`, when the last gate of that holder has closed.
+    /// Unregisters the mount `client`.  Its kernel can no longer be asked to drop its cache, so
+    /// changes wait until `ttls_end`, when the last cached directory of that mount has expired.
     pub fn remove_holder(&self, client: u64, ttls_end: Duration) {
         let mut state = self.state.lock();
         state.caches.inherited = state.caches.inherited.max(ttls_end);
@@ -158,7 +170,8 @@ impl HeldLease {
         self.holders.0.lock().remove(&client);
     }
 
-    /// Recalls `scope` from all holders but `exempt`.  None if there is nothing to wait for.
+    /// Recalls `scope` from the caches of all mounts but `exempt`.  The returned future also
+    /// outwaits the TTLs that cannot be recalled.  None if there is nothing to wait for.
     pub(super) fn release(&self, scope: &CacheScope, exempt: Option<u64>) -> Option<Release> {
         if scope.is_empty() {
             return None;
@@ -170,7 +183,8 @@ impl HeldLease {
         (!recalls.is_empty()).then(|| join_all(recalls).map(drop).boxed())
     }
 
-    /// Recalls what the next lease excludes, unless that was done for the present one.
+    /// Before a new lease is accepted: recalls what it excludes (`except`) from the mounts' caches,
+    /// unless that was done for the present lease.
     pub(super) async fn recall_for_renewal(&self, except: &CacheScope) {
         let (mut new, old) = {
             let mut state = self.state.lock();
@@ -188,8 +202,9 @@ impl HeldLease {
         }
     }
 
-    /// Does for a change by `client` what the leader does for other nodes, and returns any wait
-    /// for that.  None if `op` makes no cache wrong.
+    /// Before the mount `client` proposes `op`: recalls what `op` changes from this node's other
+    /// mounts, as the leader does for other nodes.  Returns a guard that prevents new TTLs for
+    /// that, and any wait for the recall.  None if `op` makes no cache wrong.
     pub fn begin_change(
         self: &Arc<Self>,
         client: u64,

@@ -49,6 +49,8 @@ pub(super) struct Shares {
 }
 
 impl Shares {
+    /// Counts a read in the present second.  When a new second begins, notes whether the one just
+    /// before it was read-heavy.
     pub fn count_read(&mut self, now: Duration) {
         let passed = now.saturating_sub(self.since).as_secs();
         if passed > 0 {
@@ -59,21 +61,24 @@ impl Shares {
         self.reads = self.reads.saturating_add(1);
     }
 
+    /// Closes all pipes, which tells each mount at once that its share of the lease has ended.
     pub fn revoke(&mut self) {
         self.pipes.clear();
     }
 }
 
 impl HeldLease {
-    /// Counts a read that a share would spare, and returns whether it is time for one.
+    /// Counts a read that a mount could have served itself with a share of the lease.  Returns
+    /// whether it should get one: this node reads much, and has not just proposed a change.
     pub fn is_worth_sharing(&self) -> bool {
         let shares = &mut self.state.lock().shares;
         shares.quiet_reads = shares.quiet_reads.saturating_add(1);
         shares.quiet_reads >= QUIET_READS && (shares.was_read_heavy || shares.reads >= READ_HEAVY)
     }
 
-    /// Creates a share for `client`, unless it has one of this lease, or the lease covers nothing or
-    /// its index is above `applied`.
+    /// Creates a share of the lease, under which the mount `client` answers some reads without
+    /// raftd until its pipe closes.  None if it has one of this lease, or the lease covers nothing
+    /// or its index is above `applied`.
     pub fn share(&self, client: u64, applied: u64) -> Option<SharedLease> {
         let state = &mut *self.state.lock();
         let number = state.number;
@@ -100,6 +105,7 @@ impl HeldLease {
         shares.reads = shares.reads.saturating_add(reads);
     }
 
+    /// Ends the share of the lease that the mount `client` has, by closing its pipe.
     pub fn revoke_share(&self, client: u64) {
         self.state.lock().shares.pipes.remove(&client);
     }
