@@ -77,6 +77,8 @@ pub fn is_valid(bytes: &[u8]) -> bool {
     bytes.len() <= ACL_SIZE_MAX && acl::decode(bytes).is_some_and(|entries| are_valid(&entries))
 }
 
+/// Whether `entries` form a POSIX ACL: sorted by tag, with one entry each for owner, group and
+/// others, and with a mask if any entry names a user or group.
 fn are_valid(entries: &[AclEntry]) -> bool {
     let is_named = |tag| matches!(tag, USER | GROUP);
     let is_right = |e: &AclEntry| e.perm <= 7 && is_named(e.tag) != (e.id == UNDEFINED_ID);

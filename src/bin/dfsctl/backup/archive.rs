@@ -60,6 +60,8 @@ pub enum Body<'a> {
 }
 
 impl Archive {
+    /// Creates an empty archive.  dfsd's own members will be in `own_directory`, and be dated
+    /// `time`.
     pub fn new(out: Stdout, own_directory: String, time: Time) -> Archive {
         Archive {
             out,
@@ -112,6 +114,7 @@ impl Archive {
         self.begin(&name, &node, Body::Whole)
     }
 
+    /// Adds a complete member to the directory that holds dfsd's metadata about the archive.
     pub fn add_own(&mut self, name: &[u8], data: &[u8]) -> Outcome {
         self.begin_own(name, data.len() as u64)?;
         self.write(data)
@@ -135,6 +138,7 @@ impl Archive {
         stored.map_err(|e| Failure::error(e).at("stdout"))
     }
 
+    /// Appends bytes to the archive.  Small writes are buffered; large ones go out without a copy.
     pub fn write(&mut self, data: &[u8]) -> Outcome {
         self.len += data.len() as u64;
         let is_large = data.len() >= BUFFER_SIZE / 2;
@@ -163,17 +167,20 @@ impl Archive {
         written
     }
 
+    /// Writes zeros up to the next boundary of a tar block.
     fn pad(&mut self) -> Outcome {
         self.write_zeros(self.len.next_multiple_of(BLOCK) - self.len)
     }
 }
 
+/// Writes `data` to stdout, and adds it to the archive's running checksum.
 fn emit(out: &mut Stdout, crc: &mut u32, data: &[u8]) -> Outcome {
     *crc = crc32c::crc32c_append(*crc, data);
     let written = out.write_all(data);
     written.map_err(|e| Failure::error(e).at("stdout"))
 }
 
+/// The ustar header that announces `size` bytes of pax records for the next member.
 fn extended_header(size: usize) -> Result<HeaderBuilder, HeaderError> {
     let mut header = HeaderBuilder::new_ustar();
     header.entry_type(EntryType::XHeader).path("PaxHeader")?;

@@ -82,7 +82,8 @@ struct Directory {
 }
 
 impl Pair {
-    /// ctime is not compared: the clocks of leaders differ, and it changes for invisible reasons.
+    /// Classifies the difference between the old and the new file.  ctime is not compared: the
+    /// clocks of leaders differ, and it changes for invisible reasons.
     pub fn change(&self) -> Change {
         let (old, new) = match (&self.old, &self.new) {
             (Some(old), Some(new)) => (old, new),
@@ -140,6 +141,7 @@ impl Walk {
         self.is_skipping = self.has_entered;
     }
 
+    /// Advances the walk by one entry, or leaves a finished directory.  Returns None at the end.
     pub fn next(&mut self, session: &mut Session) -> Outcome<Option<Step>> {
         self.has_entered = false;
         if let Some(mut skipped) = self.stack.pop_if(|_| self.is_skipping) {
@@ -231,6 +233,8 @@ impl Directory {
         self.old.iter_mut().chain(&mut self.new)
     }
 
+    /// Makes the next entry of the old and the new listing available to `pop`.  The inner error is
+    /// damage in a listing; the outer one is a failure of the session.
     fn fill(&mut self, session: &mut Session) -> Outcome<Result<(), Damage>> {
         for listing in self.listings() {
             if let Err(e) = listing.fill(session)? {
@@ -241,7 +245,7 @@ impl Directory {
         Ok(Ok(()))
     }
 
-    /// The next name, after `fill`.
+    /// Removes and returns the next name in order, with its file in each tree.  Call `fill` first.
     fn pop(&mut self) -> Option<(Vec<u8>, Pair)> {
         let order = compare(
             self.old.as_ref().and_then(Listing::peek),
@@ -256,6 +260,7 @@ impl Directory {
         Some((old_name.or(new_name)?, Pair { old, new }))
     }
 
+    /// Frees the memory of both listings.  They are read again if the walk returns to them.
     fn release(&mut self, session: &mut Session) {
         self.listings().for_each(|listing| listing.release(session));
     }
@@ -293,6 +298,7 @@ pub fn quotas(session: &mut Session, tree: &Tree, top: &Node) -> Outcome<Vec<Quo
     find_quotas(session, tree, top).map_err(|failure| failure.at("quotas"))
 }
 
+/// Fetches the quotas of `tree`, and returns those at or below `top` with their relative paths.
 fn find_quotas(session: &mut Session, tree: &Tree, top: &Node) -> Outcome<Vec<Quota>> {
     let list = tree::fetch(session, FsOp::SnapshotQuotas { root: tree.root })?;
     let list = list.and_then(|bytes| snapshot::decode::<Vec<TreeQuota>>(&bytes));
@@ -328,6 +334,8 @@ fn find_quotas(session: &mut Session, tree: &Tree, top: &Node) -> Outcome<Vec<Qu
     Ok(quotas)
 }
 
+/// Runs dfsctl snapshot diff: prints each path that was added (+), removed (-) or modified (M)
+/// between a snapshot and a second one or the present state.
 pub fn main(args: Args, target: &Target) -> Outcome {
     let mut names = args.operands;
     let is_path = |word: &OsString| word.as_encoded_bytes().contains(&b'/');

@@ -106,6 +106,8 @@ struct Export<'a> {
     losses: u64,
 }
 
+/// Runs dfsctl export: writes a path of a snapshot to stdout as an archive, or with -i only its
+/// difference from a base snapshot.  Without -f it takes a temporary snapshot.
 pub fn main(args: Args, target: &Target) -> Outcome {
     let (options, path) = parse(args)?;
     let out = Stdout::open().map_err(|e| Failure::error(e).at("stdout"))?;
@@ -198,6 +200,8 @@ fn parse(args: Args) -> Outcome<(Options, UserPath)> {
 }
 
 impl Source {
+    /// Looks up the exported path in the snapshot `tree`, and for an increment also in `base`,
+    /// where it must have the same file type.
     fn find(
         session: &mut Session,
         tree: &Tree,
@@ -237,6 +241,8 @@ impl Source {
         }
     }
 
+    /// Starts a walk of the exported tree, together with the base of an increment.  `with_data`
+    /// fetches small files with their directory listings.
     fn walk(&self, with_data: bool) -> Walk {
         Walk::new(self.old.clone(), Some(self.new.clone()), with_data)
     }
@@ -250,8 +256,9 @@ impl Source {
         }
     }
 
-    /// Walks the trees of an increment.  An unreadable directory is an error even with -k, because
-    /// the fingerprint or the list of removed paths would be wrong.
+    /// For an increment, walks both trees to learn what the archive must state in advance.  An
+    /// unreadable directory is an error even with -k, because the fingerprint or the list of
+    /// removed paths would be wrong.
     fn survey(&self, session: &mut Session) -> Outcome<Survey> {
         let mut survey = Survey::default();
         let mut walk = self.walk(false);
@@ -295,10 +302,13 @@ fn has_links(node: &Node) -> bool {
     node.attr.nlink > 1 && !node.attr.is_dir()
 }
 
+/// Whether an increment must remove this entry: only the base has it, and it is not a socket, which
+/// no archive contains.
 fn is_listed_as_removed(pair: &Pair) -> bool {
     pair.new.is_none() && pair.old.as_ref().is_some_and(|old| old.kind() != S_IFSOCK)
 }
 
+/// Encodes `path` for an increment's list of removed paths.
 fn removed_record(path: &[u8]) -> Vec<u8> {
     [b"./", path, b"\0"].concat()
 }
@@ -319,6 +329,8 @@ fn warn(text: &str) {
 }
 
 impl Export<'_> {
+    /// Writes the whole archive: its description `begin`, an increment's `removed_size` bytes of
+    /// removed paths, the files, the list of losses and the end member.
     fn run(&mut self, tree: &Tree, mut begin: Begin, removed_size: u64) -> Outcome {
         if self.session.has_losses {
             self.record_loss("data directory: see the other messages of the export");
@@ -349,7 +361,8 @@ impl Export<'_> {
         self.archive.finish(self.losses)
     }
 
-    /// Walks the trees again, because the list of removed paths may not fit into memory.
+    /// Writes an increment's list of removed paths, whose `size` in bytes `survey` has found.  It
+    /// walks the trees again, because the list may not fit into memory.
     fn write_removed(&mut self, size: u64) -> Outcome {
         self.archive.begin_own(REMOVED, size)?;
         let mut walk = self.source.walk(false);
@@ -378,7 +391,8 @@ impl Export<'_> {
         }
     }
 
-    /// Queues the members that a step of the walk calls for.
+    /// Decides whether the entry at this step of the walk belongs in the archive, and queues it if
+    /// so.  An unchanged directory is held back until something below it turns out to have changed.
     fn select(&mut self, walk: &mut Walk, step: Step) -> Outcome {
         let path = self.source.path(walk);
         let (change, new) = match step {
@@ -440,6 +454,8 @@ impl Export<'_> {
         Ok(())
     }
 
+    /// Queues a file for the archive and requests its first data, so that raftd reads ahead of the
+    /// output.  It then writes the queued members that are ready, or more if the queue is full.
     fn queue_member(&mut self, path: &[u8], mut node: Node) -> Outcome {
         let name = member_name(path, node.attr.is_dir());
         let first = self.first_link(&name, &node);
@@ -469,7 +485,8 @@ impl Export<'_> {
         }
     }
 
-    /// The earlier member for the same inode, if there is one.
+    /// Returns the name of the earlier member for the same inode, to which this one becomes a hard
+    /// link.  If there is none, it remembers `name` for the inode's other names.
     fn first_link(&mut self, name: &[u8], node: &Node) -> Option<Vec<u8>> {
         if !has_links(node) {
             return None;
@@ -511,6 +528,8 @@ impl Export<'_> {
         Ok(())
     }
 
+    /// Writes a regular file to the archive.  Its holes are left out with -S, and otherwise written
+    /// as zeros.  With -k, unreadable blocks become zeros and are recorded as losses.
     fn write_file(&mut self, name: &[u8], node: &Node, mut reader: Reader) -> Outcome {
         let whole = 0..node.attr.size;
         let has_holes = reader.ranges().first() != Some(&whole) && !whole.is_empty();
@@ -547,6 +566,7 @@ impl Export<'_> {
         Ok(())
     }
 
+    /// Writes `len` zeros, in parts so that the progress line keeps moving.
     fn write_hole(&mut self, mut len: u64) -> Outcome {
         while len > 0 {
             self.archive.write_zeros(len.min(ZEROS_MAX))?;
@@ -556,6 +576,8 @@ impl Export<'_> {
         Ok(())
     }
 
+    /// Warns that something could not be exported intact, and adds `line` to the archive's list of
+    /// losses.
     fn record_loss(&mut self, line: &str) {
         warn(line);
         self.losses += 1;
@@ -563,6 +585,7 @@ impl Export<'_> {
         self.lost_lines.push('\n');
     }
 
+    /// Writes the losses recorded since the last call as a member: `lost`, then `lost.1` and so on.
     fn write_lost(&mut self) -> Outcome {
         if self.lost_lines.is_empty() {
             return Ok(());

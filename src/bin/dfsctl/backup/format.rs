@@ -168,6 +168,8 @@ pub fn own_directory(first_member: &[u8]) -> Option<&[u8]> {
 }
 
 impl Begin {
+    /// Formats the archive's first member, as lines of a key and a value.  Writing to a `String`
+    /// cannot fail, so those results are ignored.
     pub fn encode(&self) -> Vec<u8> {
         let mut text = format!("{MAGIC} {VERSION}\n");
         let _ = writeln!(text, "cluster {}", quote(self.cluster.as_bytes()));
@@ -200,6 +202,8 @@ impl Begin {
         valid.map(|()| begin).ok_or_else(invalid)
     }
 
+    /// Stores the value of one line of the begin member.  Returns None if it is malformed.  Unknown
+    /// keys are ignored, so that later releases can add some.
     fn set(&mut self, key: &str, value: &str) -> Option<()> {
         // Escaped, because messages show these names.
         let name = |value: &str| escape(&unquote(value.as_bytes()));
@@ -336,7 +340,7 @@ pub fn record_acl(key: &[u8]) -> Option<&'static [u8]> {
     found.map(|(name, _)| *name)
 }
 
-/// The padding is optional.
+/// Decodes base64, whose padding is optional.  Returns None if `text` is malformed.
 fn from_base64(text: &[u8]) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut bits = 0_u32;

@@ -55,6 +55,9 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
+/// Runs dfsctl mirror: makes a local directory equal to a directory of a snapshot.  It checks that
+/// the mirror came from this cluster, removes what the snapshot lacks, and then writes what
+/// differs.
 pub fn main(args: Args, target: &Target) -> Outcome {
     let [path, directory] = args.operands.as_slice() else {
         return Err(Failure::Usage);
@@ -105,6 +108,7 @@ impl Label {
         }
     }
 
+    /// The failure for a local error at `path`, with advice if the local disk or quota is full.
     fn failure(&self, path: &[u8], error: io::Error) -> Failure {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
         let mut text = common::log::reason(&error);

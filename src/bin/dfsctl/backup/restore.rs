@@ -87,6 +87,9 @@ struct Place {
     found: Option<Node>,
 }
 
+/// Runs dfsctl snapshot restore: plans the changes and checks that they fit, takes a snapshot for
+/// undoing them, and then makes the destination equal to the source.  With -n it stops after
+/// listing and checking them.
 pub fn main(args: Args, target: &Target) -> Outcome {
     let (name, from, to) = match args.operands.as_slice() {
         [name, path] => (name, path, path),
@@ -186,6 +189,8 @@ fn is_unchanged_link(session: &mut Session, snapshot: &Tree, path: &TreePath) ->
     Ok(matches!(verdict, Verdict::Keep))
 }
 
+/// Sends `BeginRestore` or `EndRestore`.  Between the two, raftd holds the snapshot that an
+/// interrupted restore or import would still need.
 pub fn set_hold(session: &mut Session, op: BackupOp) -> Outcome {
     let done = session.call(FsOp::Backup(op))?;
     done.map(drop).map_err(Failure::error)
@@ -226,6 +231,9 @@ impl Job {
         self.to.names().count()
     }
 
+    /// Finds what `tree` has at the destination, and the deepest existing directory above it.
+    /// Fails if the path leads through a file, or if a file from another path would replace a
+    /// directory.
     fn place(&self, session: &mut Session, tree: &Tree) -> Outcome<Place> {
         let mut parent = tree.get(session, &prefix(&self.to, 0))?;
         let mut depth = 0;
@@ -284,8 +292,9 @@ impl Job {
         format!(".dfsd-restore-{:016x}", hasher.finish()).into_bytes()
     }
 
-    /// Plans against the live tree, so that a refusal leaves no trace.  Programs can make that walk
-    /// fail by removing files, and then a temporary snapshot stands in.
+    /// Sums what the restore would allocate, free and destroy.  It reads the live tree, so that a
+    /// refusal leaves no trace.  Programs can make that walk fail by removing files, and then a
+    /// temporary snapshot stands in.
     fn plan(
         &self,
         session: &mut Session,
@@ -300,6 +309,8 @@ impl Job {
         })
     }
 
+    /// The command that undoes this restore from the snapshot `before`.  It names the destination,
+    /// or the topmost directory that the restore creates, in the form that the user has `typed`.
     fn undo_command(
         &self,
         session: &Session,

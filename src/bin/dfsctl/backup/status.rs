@@ -23,7 +23,8 @@ use crate::watchdog::Watchdog;
 use common::ctl::{CtlReq, CtlSummary};
 use std::path::Path;
 
-/// Opens a new connection, because raftd closes an idle connection.
+/// Sends a Show request and returns its records.  It opens a new connection each time, because
+/// raftd closes an idle connection.
 pub fn show(socket: &Path, req: &CtlReq) -> Outcome<Box<Records>> {
     let _watchdog = Watchdog::for_request(req, socket);
     let reply = client::connect(socket)

@@ -94,6 +94,9 @@ impl Node {
         snapshot::split_ino(self.attr.ino).1 .0
     }
 
+    /// Builds a node from a listed file, and fetches its extended attributes if the listing has
+    /// left them out.  The inner error concerns only this file; the outer one is a failure of the
+    /// session.
     fn new(session: &mut Session, file: TreeFile) -> Outcome<Result<Node, FsError>> {
         let xattrs = match file.xattrs {
             Some(xattrs) => Ok(xattrs),
@@ -141,6 +144,7 @@ impl Tree {
         taken.map_err(|failure| failure.at(name))
     }
 
+    /// Has raftd open or take the snapshot `which`, and words its refusal for the user.
     fn request(session: &mut Session, which: OpenSnapshot) -> Outcome<Tree> {
         let is_temporary = matches!(which, OpenSnapshot::Temporary);
         let text = match session.call(FsOp::OpenSnapshot(which))? {
@@ -206,6 +210,8 @@ impl Tree {
         Ok(())
     }
 
+    /// Finds the file at `path` with its extended attributes and link target, without following
+    /// symbolic links.  The caller adds the path to an error.
     fn resolve(&self, session: &mut Session, path: &TreePath) -> Outcome<Option<Node>> {
         let mut names: Vec<&[u8]> = path.names().collect();
         let Some(last) = names.pop() else {
@@ -288,6 +294,8 @@ pub fn fetch(session: &mut Session, op: FsOp) -> Outcome<Result<Vec<u8>, FsError
     }
 }
 
+/// Fetches all extended attributes of `ino`, in name order.  The inner error concerns only this
+/// file; the outer one is a failure of the session.
 fn xattrs(session: &mut Session, ino: InodeNo) -> Outcome<Result<Vec<Xattr>, FsError>> {
     let names = match fetch(session, FsOp::Listxattr { ino })? {
         Ok(names) => names,
@@ -357,6 +365,8 @@ impl Listing {
         Some((name, node))
     }
 
+    /// Moves past the entry `name`, so that the listing would resume after it, and no longer counts
+    /// it among the subdirectories to prefetch.
     fn consume(&mut self, name: &[u8], ino: Option<InodeNo>) {
         name.clone_into(&mut self.position);
         if self.subdirs.front() == ino.as_ref() {
@@ -364,6 +374,8 @@ impl Listing {
         }
     }
 
+    /// Asks raftd for the next page of entries without waiting, unless that is done or there is
+    /// none.
     fn request_page(&mut self, session: &mut Session) -> Outcome {
         if let (Some(after), None) = (&self.next_page, self.request) {
             let op = FsOp::ListTree {
@@ -376,6 +388,8 @@ impl Listing {
         Ok(())
     }
 
+    /// Waits for the page with the request `id`, stores its entries and requests the next page.
+    /// The inner error means that the rest of the directory is unreadable.
     fn receive_page(&mut self, session: &mut Session, id: ReqId) -> Outcome<Result<(), FsError>> {
         let answer = session.wait(id)?;
         self.next_page = None;

@@ -132,12 +132,15 @@ impl Handle {
         self.0.borrow().ino
     }
 
+    /// The number of the oldest unfinished step that involves this inode.
     fn first_step(&self) -> Option<u64> {
         self.0.borrow().steps.first().copied()
     }
 }
 
 impl Step {
+    /// Whether this step may be sent: the inodes that it needs exist and, for `InTurn`, no earlier
+    /// step of its first inode is unfinished.
     fn is_ready(&self, when: When) -> bool {
         let mut needed = self
             .handles
@@ -157,6 +160,7 @@ impl Drop for Step {
     }
 }
 
+/// A list of one request without bulk data.
 fn only(op: FsOp) -> Requests {
     vec![(op, Vec::new())]
 }
@@ -490,6 +494,8 @@ impl Writer {
         self.ask(op)?.result.ok_or_else(unexpected_reply)
     }
 
+    /// Sends a request at once and waits for its answer, recording the answers to queued steps that
+    /// arrive meanwhile.
     fn ask(&mut self, op: FsOp) -> Outcome<Answer> {
         self.check_usable()?;
         let id = self.session.send(op, Vec::new())?;
@@ -510,7 +516,9 @@ impl Writer {
         }
     }
 
-    /// Adds a step that holds `bytes` of memory.  At a limit, waits until a quarter is free.
+    /// Queues a change (a step) to the inodes `handles`.  Once `when` holds, `build` gets their
+    /// numbers and returns the requests.  The step takes `bytes` of memory; at the limit of steps
+    /// or memory, this waits until a quarter is free.
     fn queue<const N: usize>(
         &mut self,
         handles: [&Handle; N],
@@ -543,6 +551,7 @@ impl Writer {
         })
     }
 
+    /// Sends the queued steps that are ready and processes their answers, until `is_done` holds.
     fn run_until(&mut self, is_done: impl Fn(&Writer) -> bool) -> Outcome {
         self.check_usable()?;
         while !is_done(self) {
@@ -561,6 +570,7 @@ impl Writer {
         self.send_ready()
     }
 
+    /// Passes to the session the requests of each queued step that no longer waits for another one.
     fn send_ready(&mut self) -> Outcome {
         let ready = self
             .unsent
@@ -575,7 +585,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Records the answer to a request of a step.
+    /// Records the answer to a request of a step: stores the number of a new inode, or marks the
+    /// writer as failed.  An adoption whose data is taken (`Busy`) is no failure: the caller copies
+    /// instead.
     fn record(&mut self, answer: Answer) -> Outcome {
         let finished = answer
             .result
@@ -583,6 +595,7 @@ impl Writer {
         let Some((result, step)) = finished else {
             return Ok(());
         };
+        // Each unanswered request holds the step, so this was its last one.
         if Rc::strong_count(&step) == 1 {
             self.steps -= 1;
             self.bytes -= step.bytes;
@@ -626,6 +639,7 @@ impl Entries {
         }
     }
 
+    /// Returns the next entry other than `.` and `..`, and fetches another page when necessary.
     pub fn next(&mut self, writer: &mut Writer) -> Outcome<Option<Dirent>> {
         loop {
             let found = self.page.find(|e| e.name != b"." && e.name != b"..");

@@ -39,6 +39,7 @@ pub struct Archive<'a> {
 }
 
 impl<'a> Archive<'a> {
+    /// Reads the first member, which shows whether dfsctl export has written the archive.
     /// `is_forced` accepts an archive without an end marker.
     pub fn open(input: Input<'a>, is_forced: bool) -> Outcome<Archive<'a>> {
         let mut archive = Archive {
@@ -139,6 +140,7 @@ impl<'a> Archive<'a> {
         self.tar.data()
     }
 
+    /// Returns the member that was read ahead, or else reads the next one, including export's own.
     fn read_member(&mut self) -> Outcome<Option<Member>> {
         if self.pending.is_some() {
             return Ok(self.pending.take());
@@ -147,11 +149,13 @@ impl<'a> Archive<'a> {
         self.tar.next(&mut self.crc)
     }
 
-    /// The name of one of export's members.
+    /// If `member` is one that export adds to describe the archive, returns its name, such as
+    /// `end`.
     fn own_name<'m>(&self, member: &'m Member) -> Option<&'m [u8]> {
         member.path.strip_prefix(self.own.as_deref()?)
     }
 
+    /// Reads all data of the current member, up to `BEGIN_MAX` bytes.
     fn text(&mut self) -> Outcome<Vec<u8>> {
         let mut text = Vec::new();
         while let Some((_, data)) = self.tar.data()? {
@@ -163,6 +167,8 @@ impl<'a> Archive<'a> {
         Ok(text)
     }
 
+    /// Compares export's end member with the number and checksum of the members read, and fails if
+    /// they differ or another member follows.
     fn check_end(&mut self) -> Outcome {
         let end = End::decode(&self.text()?)?;
         if (end.members, end.crc) != (self.members - 1, self.crc) {

@@ -40,7 +40,8 @@ const NOBODY: u32 = 65534;
 
 type Xattrs = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// `omit` is called with each kind of thing that is left out.
+/// Collects a member's owner, mode, times and extended attributes from its header and pax records.
+/// What cannot be stored is left out or replaced, and `omit` is called with a sentence about it.
 pub fn metadata(
     header: &Header,
     records: &Records,
@@ -96,7 +97,8 @@ pub fn metadata(
     })
 }
 
-/// An ACL whose text cannot be used gets an empty value, which is invalid.
+/// Collects the extended attributes and ACLs in a member's pax records.  An ACL whose text cannot
+/// be used gets an empty value, which is invalid.
 fn xattrs(records: &Records, omit: &mut dyn FnMut(&'static str)) -> Outcome<Xattrs> {
     let mut xattrs = Xattrs::new();
     let mut fallbacks = Xattrs::new();
@@ -142,6 +144,7 @@ fn xattr_fault(name: &[u8], value: &[u8], kind: &Kind) -> Option<&'static str> {
     }
 }
 
+/// Fails if the extended attributes exceed a size limit of the file system.
 fn check_sizes(xattrs: &Xattrs) -> Outcome {
     let names: usize = xattrs.keys().map(Vec::len).sum();
     let values = || xattrs.values().map(Vec::len);

@@ -105,6 +105,7 @@ impl Format {
         }
     }
 
+    /// Recognizes the compression format by the first bytes of a stream.
     fn of(start: &[u8]) -> Option<Format> {
         match start {
             [0x1f, 0x8b, ..] => Some(Format::Gzip),
@@ -135,7 +136,8 @@ fn skippable_size(start: &[u8]) -> Option<u64> {
     }
 }
 
-/// The header has the properties, the dictionary size and the data size.  A zero follows it.
+/// Whether `start` looks like the legacy lzma format, which has no magic number.  Its header has
+/// the properties, the dictionary size and the data size.  A zero follows it.
 fn is_lzma(start: &[u8]) -> bool {
     let Some(&[properties, a, b, c, d, ref size @ .., 0]) = start.first_chunk::<14>() else {
         return false;
@@ -149,6 +151,7 @@ fn is_lzma(start: &[u8]) -> bool {
 }
 
 impl Decompressor {
+    /// Detects by its first bytes whether `file` is compressed.  Other input is passed on as it is.
     pub fn open(file: Box<dyn Read>) -> Outcome<Decompressor> {
         let mut this = Decompressor {
             format: None,
@@ -221,6 +224,8 @@ impl Decompressor {
         }
     }
 
+    /// Turns a decoder's error into a message.  The libraries do not reliably tell a read error or
+    /// truncated input from damage, so this consults what `Status` has recorded.
     fn explain(&self, error: io::Error) -> Failure {
         let (format, error) = match (self.format, self.status.error.take()) {
             (Some(format), None) => (format.name(), error),
@@ -238,6 +243,7 @@ impl Decompressor {
     }
 }
 
+/// Starts the decoder for one compressed stream.  The window of xz, lzma and zstd is limited.
 fn open_stream(format: Format, raw: Raw) -> io::Result<Box<dyn Stream>> {
     Ok(match format {
         Format::Gzip => Box::new(GzDecoder::new(raw)),
@@ -277,6 +283,7 @@ impl Stream for XzReader<Raw> {
 }
 
 impl Stream for LzmaReader<Raw> {
+    /// Returns the input, after putting back the bytes that the decoder has read but not used.
     fn finish(self: Box<Self>) -> io::Result<Raw> {
         let (mut raw, unused) = self.into_parts();
         raw.buffer.splice(..std::mem::take(&mut raw.start), unused);
@@ -299,6 +306,7 @@ impl Read for Zstd {
 }
 
 impl Stream for Zstd {
+    /// Checks the frame's checksum and size, which ruzstd does not do, and returns the input.
     fn finish(self: Box<Self>) -> io::Result<Raw> {
         let (raw, frame) = self.decoder.into_parts();
         let stored = frame.get_checksum_from_data();
@@ -343,6 +351,8 @@ impl Raw {
 }
 
 impl Status {
+    /// Counts the bytes of a successful read.  An error is kept for `Decompressor::explain`, and
+    /// the decoder gets only a placeholder.
     fn record(&self, read: io::Result<usize>) -> io::Result<usize> {
         match read {
             Ok(len) => {

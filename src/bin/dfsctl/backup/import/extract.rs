@@ -31,7 +31,8 @@ pub struct Extracted {
     members: u64,
 }
 
-/// Returns when everything is committed and the archive has proved complete.
+/// Creates all members of `archive` below the top directory of `paths`.  Returns when everything is
+/// committed and the archive has proved complete.
 pub fn extract(archive: &mut Archive<'_>, paths: &mut Resolver<'_>) -> Outcome<Extracted> {
     let mut extracted = Extracted::default();
     while let Some(member) = archive.next()? {
@@ -42,6 +43,8 @@ pub fn extract(archive: &mut Archive<'_>, paths: &mut Resolver<'_>) -> Outcome<E
     paths.commit().map(|()| extracted)
 }
 
+/// Creates one member, with any missing directories above it.  An existing directory is kept if the
+/// member is one too; any other file of that name is replaced.
 fn add(
     archive: &mut Archive<'_>,
     paths: &mut Resolver<'_>,
@@ -111,6 +114,7 @@ fn add(
     Ok(())
 }
 
+/// Creates the member as `name` in `dir`, with its data and metadata.
 fn create(
     archive: &mut Archive<'_>,
     paths: &mut Resolver<'_>,
@@ -129,6 +133,7 @@ fn create(
     Ok((handle, Type::of(kind)))
 }
 
+/// Finds the existing file `target` for the hard link `link`, and labels later failures with both.
 fn link_target(paths: &mut Resolver<'_>, target: &[u8], link: &str) -> Outcome<Rc<Entry>> {
     let label = format!("{link}: hard link to {}", label(target));
     paths.writer.set_label(label);

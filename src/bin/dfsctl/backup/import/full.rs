@@ -29,7 +29,9 @@ use common::fs::{check_name, FsError, InodeNo};
 use common::log_warnx;
 use common::transaction::TreePath;
 
-/// Returns what could not be restored.
+/// Imports a full archive to `path`, which must be new or the empty root.  The tree is built in a
+/// staging directory, and moved into place once the archive has proved complete.  Returns what
+/// could not be restored.
 pub fn import(
     session: &mut Session,
     writer: &mut Writer,

@@ -51,6 +51,7 @@ impl Header {
         flag
     }
 
+    /// The member's path.  In the ustar format, its first part may be in the prefix field.
     pub fn path(&self) -> Vec<u8> {
         let fields = self.fields();
         let prefix = string(&fields.prefix);

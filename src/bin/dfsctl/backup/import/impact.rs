@@ -70,7 +70,8 @@ impl Growth {
 }
 
 impl Impact {
-    /// Reads and checks the rest of the archive.
+    /// Reads and checks the rest of an increment, and sums what applying it to the directory `top`
+    /// would remove, replace and create.  This changes nothing in that directory.
     pub fn of(
         archive: &mut Archive<'_>,
         session: &mut Session,
@@ -97,6 +98,8 @@ impl Impact {
         Ok(impact)
     }
 
+    /// Looks up `path` below the top directory in the live tree.  The directories of the previous
+    /// path are cached, because the next one usually shares them.
     fn find(&mut self, session: &mut Session, path: &[u8]) -> Outcome<Option<Attr>> {
         let names = names(path)?;
         let Some((name, parents)) = names.split_last() else {
@@ -115,6 +118,7 @@ impl Impact {
         find(dir, name)
     }
 
+    /// Counts `path` and everything below it as removed.  It does not remove anything.
     fn remove(&mut self, session: &mut Session, path: &[u8]) -> Outcome {
         let node = self.find(session, path)?.map(|attr| Node {
             attr,
@@ -130,7 +134,8 @@ impl Impact {
         Ok(())
     }
 
-    /// Returns the share of one name in the space of its file.
+    /// Credits the quota for one name that goes away, and returns its bytes.  A file with several
+    /// names gives each an equal share of its space.
     fn release(&mut self, attr: &Attr) -> u64 {
         let names = if attr.is_dir() { 1 } else { attr.nlink.max(1) };
         let bytes = (attr.blocks * 512).div_ceil(names.into());
@@ -139,6 +144,7 @@ impl Impact {
         bytes
     }
 
+    /// Counts the inode and the space that `member` needs, and the live file that it replaces.
     fn add(
         &mut self,
         session: &mut Session,
@@ -175,6 +181,8 @@ impl Impact {
         Ok(())
     }
 
+    /// Reads the current member's data, and counts its blocks that are not all zeros.  Fails early
+    /// once the files so far no longer fit on the disk.
     fn add_data(&mut self, session: &mut Session, archive: &mut Archive<'_>) -> Outcome {
         // The first block that is not counted yet.
         let mut next = 0;
@@ -215,7 +223,8 @@ impl Impact {
         Err(Failure::Error(text + ": no space left").at(&self.label))
     }
 
-    /// `staged` is the space of the copy of the increment, which only the global quota counts.
+    /// Fails if applying the increment would exceed `quota`.  `staged` is the space of the copy of
+    /// the increment, which only the global quota counts.
     pub fn check_quota(&self, quota: &CtlQuota, staged: u64) -> Outcome {
         let is_global = quota.path == "/";
         let peak = |growth: &Growth| u64::try_from(growth.peak).unwrap_or(u64::MAX);
@@ -254,7 +263,7 @@ impl Impact {
     }
 }
 
-/// The exact number too, because two rounded ones may look equal.
+/// Formats a size both rounded and exactly, because two rounded sizes may look equal.
 fn bytes(count: u64) -> String {
     format!("{} ({count} bytes)", size(count))
 }

@@ -51,7 +51,9 @@ struct Staged {
     is_forced: bool,
 }
 
-/// `quotas` are those of the file system.  Returns what could not be restored.
+/// Applies the increment on stdin to `path`, which must equal its base.  It first checks the whole
+/// archive, the space and the `quotas` of the file system, and takes a snapshot for undoing it.
+/// Returns what could not be restored.
 pub fn import(
     session: &mut Session,
     writer: &mut Writer,
@@ -174,6 +176,8 @@ fn stage(
     Ok((staged, impact))
 }
 
+/// Applies the staged copy of the increment to the directory `top`: lifts `old_quotas`, removes
+/// paths, creates the members and sets the archive's quotas.  Returns what could not be restored.
 fn apply(
     session: &mut Session,
     writer: &mut Writer,

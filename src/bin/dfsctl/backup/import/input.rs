@@ -78,6 +78,8 @@ impl<'a> Input<'a> {
         Ok(line.strip_suffix(b"\n"))
     }
 
+    /// Returns the next `len` bytes, and adds them to the position and the CRC.  Fails if the input
+    /// ends before that.
     pub fn consume(&mut self, len: usize) -> Outcome<&[u8]> {
         let available = self.peek(len)?.len();
         if available < len {

@@ -60,7 +60,8 @@ pub struct Reader<'r, 'a> {
 }
 
 impl Reader<'_, '_> {
-    /// Also returns the ranges whose bytes follow in the archive.
+    /// Builds the member from its headers.  Also returns the ranges of the file whose bytes follow
+    /// in the archive.
     pub fn read(mut self) -> Outcome<(Member, Layout)> {
         let records = &self.extensions.records;
         let in_record = records.get("GNU.sparse.name").or(records.get("path"));
@@ -77,6 +78,8 @@ impl Reader<'_, '_> {
         Ok((member, layout))
     }
 
+    /// Decodes the member's type, metadata and data ranges.  A hard link has no metadata of its
+    /// own.
     fn describe(&mut self, path: &[u8]) -> Outcome<(Content, Metadata, Layout)> {
         let content = self.content(path)?;
         if names(path)?.is_empty() && content != Content::New(Kind::Dir) {
@@ -91,6 +94,8 @@ impl Reader<'_, '_> {
         Ok((content, metadata, layout))
     }
 
+    /// Decodes the header's type flag into the kind of file to create, or the target of a hard
+    /// link.
     fn content(&mut self, path: &[u8]) -> Outcome<Content> {
         Ok(Content::New(match self.header.type_flag() {
             // The oldest format has no type for directories.
@@ -125,6 +130,8 @@ impl Reader<'_, '_> {
         }))
     }
 
+    /// The target of a link: from a pax record, else from a GNU long-link header, else from the
+    /// header.
     fn target(&self) -> Outcome<&[u8]> {
         let long = self.extensions.records.get("linkpath");
         let long = long.or(self.extensions.long_link.as_deref());
@@ -134,6 +141,8 @@ impl Reader<'_, '_> {
         }
     }
 
+    /// Decodes the numbers of a character or block device.  Pax records override the header's
+    /// fields.
     fn device(&self, kind: u32) -> Outcome<Kind> {
         let records = &self.extensions.records;
         let fields = self.header.fields();
@@ -146,7 +155,8 @@ impl Reader<'_, '_> {
         Ok(Kind::Special { kind, rdev })
     }
 
-    /// Types that have no data ignore the size in their header.
+    /// Finds the ranges of data that follow the header, and reads the map of a sparse file.  Types
+    /// that have no data ignore the size in their header.
     fn layout(&mut self, path: &[u8], content: &Content) -> Outcome<Layout> {
         let records = &self.extensions.records;
         let stored = records.number("size")?;

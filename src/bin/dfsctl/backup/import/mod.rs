@@ -73,6 +73,8 @@ use input::Input;
 use std::fmt::Display;
 use std::io::{self, IsTerminal};
 
+/// Runs dfsctl import: creates a tree from the archive on stdin, applies an increment (-i), or only
+/// verifies the archive (-n).  Privileges are dropped before the archive is parsed.
 pub fn main(args: Args, target: &Target) -> Outcome {
     let is_forced = args.has('f');
     let is_increment = args.has('i');
@@ -118,7 +120,8 @@ pub fn main(args: Args, target: &Target) -> Outcome {
     report(format_args!("{path}: imported"), omissions)
 }
 
-/// The progress line begins with `label`.
+/// Opens the archive on stdin, decompressing it if necessary.  The progress line begins with
+/// `label`.  `is_forced` accepts an archive without an end marker.
 fn open_stdin(label: impl Display, is_forced: bool) -> Outcome<Archive<'static>> {
     let mut stdin = Decompressor::open(Box::new(io::stdin()))?;
     let compression = stdin.format.map(Format::name);
@@ -128,7 +131,8 @@ fn open_stdin(label: impl Display, is_forced: bool) -> Outcome<Archive<'static>>
     Archive::open(input, is_forced)
 }
 
-/// `omissions` is what could not be restored, one sentence each.
+/// Succeeds if there are no `omissions`, the sentences about what could not be restored.  Otherwise
+/// it returns them after `success`, as a failure with exit status 2.
 fn report(success: impl Display, omissions: Vec<String>) -> Outcome {
     if omissions.is_empty() {
         Ok(())
@@ -140,7 +144,8 @@ fn report(success: impl Display, omissions: Vec<String>) -> Outcome {
     }
 }
 
-/// Leaves the parser only the open sockets, and the names of users and groups for ACLs.
+/// Becomes the user nobody and enters the sandbox, before an untrusted archive is parsed.  The
+/// parser keeps only the open sockets, and the names of users and groups for ACLs.
 fn drop_privileges() {
     let become_nobody = || user("nobody")?.map_or(Ok(()), become_user);
     // A container may have no other user to become.

@@ -31,6 +31,8 @@ impl Omissions {
         self.kinds.entry(what).or_insert_with(|| (0, label(path))).0 += 1;
     }
 
+    /// One sentence for each kind of omission, with its count and first path, and then the general
+    /// ones.
     pub fn sentences(&self) -> impl Iterator<Item = String> + '_ {
         let all = self.kinds.iter();
         all.map(|(what, (count, first))| format!("{what} ({count}, first at {first})"))

@@ -24,7 +24,8 @@ use common::fs::InodeNo;
 use common::msg::FsOp;
 use common::snapshot::BackupOp;
 
-/// Records the cluster of an archive, if that has an identity.  Returns a failure as an omission.
+/// Records in `dir` which cluster the archive came from, if that has an identity, so that later
+/// increments can be checked.  Returns a sentence for the user if that fails.
 pub fn record(writer: &mut Writer, dir: InodeNo, begin: &Begin) -> Option<String> {
     let cluster = Some(begin.id?);
     let reason = match writer.call(FsOp::Backup(BackupOp::SetOrigin { dir, cluster })) {

@@ -42,6 +42,7 @@ impl Records {
         Some(found.last()?.1).filter(|value| !value.is_empty())
     }
 
+    /// The value of `key` as a decimal number.  Fails if it is present but not a number.
     pub fn number(&self, key: &str) -> Outcome<Option<u64>> {
         let invalid = || Failure::Error(format!("invalid {key} in a pax header"));
         let parse = |value| decimal(value).ok_or_else(invalid);

@@ -53,6 +53,8 @@ pub fn set(writer: &mut Writer, top: InodeNo, quotas: &[Quota]) -> Outcome<Vec<S
     Ok(omissions)
 }
 
+/// Resolves `path` below `dir`, in several requests if it is long.  The inner error is that of the
+/// lookup; the outer one is a failure of the session.
 fn walk(
     writer: &mut Writer,
     mut dir: InodeNo,

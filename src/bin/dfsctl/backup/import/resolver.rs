@@ -108,7 +108,8 @@ pub fn implied_metadata() -> Metadata {
     }
 }
 
-/// The words and masks of a path's bits in the filter.
+/// The four bits that stand for a path's `hash` in the Bloom filter, each as a word index and a
+/// mask.
 fn filter_bits(hash: u64) -> impl Iterator<Item = (usize, u64)> {
     let bits = (0..4).map(move |n| hash.wrapping_add(((hash >> 32) | 1) * n));
     bits.map(|bit| ((bit / 64) as usize % FILTER_WORDS, 1 << (bit % 64)))
@@ -181,6 +182,7 @@ impl<'w> Resolver<'w> {
         Ok(dir)
     }
 
+    /// Creates a directory, which gets default metadata unless the archive supplies its own.
     pub fn create_directory(&mut self, dir: &Entry, name: &[u8]) -> Outcome<Rc<Entry>> {
         let handle = self.writer.create(&dir.handle, name, Kind::Dir)?;
         let created = self.record(dir, name, handle, Type::Dir);
@@ -198,6 +200,8 @@ impl<'w> Resolver<'w> {
         self.cache.contains_key(&(dir.id, name.to_vec()))
     }
 
+    /// Looks up `name` in `dir`, and caches the result.  raftd is asked only if the name is not
+    /// cached and the Bloom filter of created paths cannot rule it out.
     pub fn find(&mut self, dir: &Entry, name: &[u8]) -> Outcome<Option<Rc<Entry>>> {
         if let Some(entry) = self.cache.get(&(dir.id, name.to_vec())) {
             return Ok(Some(entry.clone()));
@@ -244,6 +248,7 @@ impl<'w> Resolver<'w> {
         self.insert(dir, name, entry)
     }
 
+    /// Gives `entry` an ID, and caches it as `name` in `dir`.
     fn insert(&mut self, dir: &Entry, name: &[u8], mut entry: Entry) -> Rc<Entry> {
         self.last_id += 1;
         entry.id = self.last_id;
@@ -279,7 +284,7 @@ impl<'w> Resolver<'w> {
             .replace(Some(Box::new((metadata, label.into()))));
     }
 
-    /// Like `commit`, if the cache is full.
+    /// If the cache is full, empties it with `commit`, which makes the caller's entries invalid.
     pub fn trim(&mut self) -> Outcome {
         if self.bytes > CACHE_MAX {
             self.commit()
@@ -288,8 +293,8 @@ impl<'w> Resolver<'w> {
         }
     }
 
-    /// Finishes the directories, waits for all steps and empties the cache.  The caller's entries
-    /// become invalid.
+    /// Sets the deferred metadata of directories, waits until all queued changes are committed, and
+    /// empties the cache.  The caller's entries become invalid.
     pub fn commit(&mut self) -> Outcome {
         let label = self.writer.label();
         let entries = self.cache.drain().map(|(_, entry)| entry);

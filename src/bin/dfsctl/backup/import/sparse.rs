@@ -49,6 +49,7 @@ fn invalid() -> Failure {
     Failure::error("invalid sparse map")
 }
 
+/// Fails if a sparse map has too many ranges.  One more than `RANGES_MAX` is allowed, because
 /// export adds an empty range after a final hole.
 fn check_count(count: u64) -> Outcome {
     if count <= RANGES_MAX as u64 + 1 {
@@ -101,6 +102,8 @@ impl Layout {
         self.ranges.back().map_or(0, |range| range.end)
     }
 
+    /// Adds one entry of the sparse map; an empty one is only counted.  Fails if a number is
+    /// missing, or if the range begins before the end of the previous one.
     fn push(&mut self, offset: Option<u64>, length: Option<u64>) -> Outcome {
         let (offset, length) = offset.zip(length).ok_or_else(invalid)?;
         self.count += 1;
@@ -113,6 +116,7 @@ impl Layout {
         Ok(())
     }
 
+    /// Reads a sparse map in the old GNU format, from the header and the blocks that continue it.
     /// Returns the size of the file.
     fn read_old(&mut self, input: &mut Input<'_>, header: &Header) -> Outcome<u64> {
         let gnu = header.as_gnu();
@@ -132,6 +136,8 @@ impl Layout {
         unsigned(&gnu.realsize).ok_or_else(invalid)
     }
 
+    /// Reads a sparse map from pax records, in GNU's format 0.1 (one list) or 0.0 (pairs of
+    /// records).
     fn read_records(&mut self, records: &Records) -> Outcome {
         if let Some(map) = records.get("GNU.sparse.map") {
             let mut numbers = map.split(|byte| *byte == b',').map(decimal);
@@ -151,7 +157,8 @@ impl Layout {
         Ok(())
     }
 
-    /// Returns the size of the map with its padding, which is at most `stored`.
+    /// Reads a sparse map in GNU's format 1.0: lines of numbers before the data.  Returns the size
+    /// of the map with its padding, which is at most `stored`.
     fn read_lines(&mut self, input: &mut Input<'_>, stored: u64) -> Outcome<u64> {
         let start = input.position;
         let mut next = || loop {

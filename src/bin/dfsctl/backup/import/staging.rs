@@ -62,6 +62,8 @@ impl Staging {
         staging.remove_tree(writer).map(|()| staging)
     }
 
+    /// Locks the staging directory without waiting.  The lock tells a running import from a killed
+    /// one.
     fn lock(&self, writer: &mut Writer) -> Outcome {
         let lock = FsOp::Lock {
             ino: writer.resolve(&self.dir)?,
@@ -78,6 +80,8 @@ impl Staging {
         Ok(())
     }
 
+    /// Creates the empty directory, inside the staging directory, into which the archive is
+    /// extracted.
     pub fn create_tree(&self, writer: &mut Writer) -> Outcome<Handle> {
         let tree = writer.create(&self.dir, self.name.as_bytes(), Kind::Dir)?;
         // dfsctl health learns of the import by this mkdir, so it must not wait for a full batch.
@@ -123,7 +127,8 @@ impl Staging {
         writer.publish()
     }
 
-    /// Takes the lock each time: if that has expired, the tree may belong to another import.
+    /// Removes the extracted tree, if there is one.  It takes the lock each time: if that has
+    /// expired, the tree may belong to another import.
     fn remove_tree(&self, writer: &mut Writer) -> Outcome {
         self.lock(writer)?;
         if let Some(tree) = writer.lookup(&self.dir, self.name.as_bytes())? {

@@ -135,6 +135,9 @@ impl<'a> Tar<'a> {
         }
     }
 
+    /// Applies the `data` of an extended header of type `flag` to the next member's extensions
+    /// `to`.  Global records apply to that member only if it has no extended header yet
+    /// (`is_begun`).
     fn extend(&mut self, to: &mut Extensions, flag: u8, data: Vec<u8>, is_begun: bool) -> Outcome {
         match flag {
             b'x' | b'X' => to.records.append(data)?,
@@ -165,7 +168,7 @@ impl<'a> Tar<'a> {
         Ok(Some((start, self.input.consume(len as usize)?)))
     }
 
-    /// The input may end here, which `check_end` then finds.
+    /// Skips to the next block boundary.  The input may end here, which `check_end` then finds.
     fn skip_padding(&mut self) -> Outcome {
         let len = self.input.peek(self.input.padding())?.len();
         self.input.consume(len).map(drop)
@@ -216,8 +219,9 @@ impl<'a> Tar<'a> {
         Ok(())
     }
 
-    /// POSIX leaves the rest of the last record undefined.  But another header or end marker there
-    /// suggests that archives were concatenated, or that wiped blocks have passed for the end.
+    /// Checks what follows the end marker at `end`.  POSIX leaves the rest of the last record
+    /// undefined, but another header or end marker there suggests that archives were concatenated,
+    /// or that wiped blocks have passed for the end.
     fn check_rest(&mut self, end: u64) -> Outcome {
         let start = self.input.position;
         // The position after the last block that is not all zeros.
@@ -256,7 +260,8 @@ impl<'a> Tar<'a> {
         Ok(())
     }
 
-    /// Each entry is a name, a NUL and an offset of 8 bytes.  The last one has an empty name.
+    /// Skips the index that pixz puts after an archive, and fails if anything follows it.  Each
+    /// entry is a name, a NUL and an offset of 8 bytes.  The last one has an empty name.
     fn skip_pixz_index(&mut self) -> Outcome {
         // An index is smaller than its archive.
         let limit = 2 * self.input.position;

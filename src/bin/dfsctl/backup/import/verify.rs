@@ -58,11 +58,13 @@ impl Model {
         }
     }
 
-    /// Fails where `extract` would.
+    /// Adds `member` to the model of the tree, and fails where extracting it would fail.
     pub fn add(&mut self, member: &Member) -> Outcome {
         self.try_add(member).map_err(|f| f.at(label(&member.path)))
     }
 
+    /// Enters the member and its missing parent directories into the model, replacing an earlier
+    /// member of the same name.  The caller adds the path to an error.
     fn try_add(&mut self, member: &Member) -> Outcome {
         let names = names(&member.path)?;
         let Some((name, parents)) = names.split_last() else {
@@ -98,6 +100,7 @@ impl Model {
         }
     }
 
+    /// Finds the file at the path `target` of a hard link.  It must exist and not be a directory.
     fn link_target(&self, target: &[u8]) -> Outcome<Id> {
         let mut id = TOP;
         for name in names(target)? {
@@ -111,6 +114,7 @@ impl Model {
         }
     }
 
+    /// The key of a directory entry.  It has a hash in place of the name, to save memory.
     fn key(&self, dir: Id, name: &[u8]) -> (Id, [u32; 2]) {
         let hash = self.hasher.hash_one(name);
         (dir, [hash as u32, (hash >> 32) as u32])
@@ -137,6 +141,8 @@ impl Model {
         self.inodes.get_mut(counted as usize).map(|i| &mut i.1)
     }
 
+    /// Makes `name` in `dir` refer to `id`, replacing any earlier entry.  Fails at `LINK_MAX`
+    /// links.
     fn link(&mut self, dir: Id, name: &[u8], id: Id) -> Outcome {
         self.unlink(dir, name);
         let links = self.links(dir, id).filter(|links| **links < LINK_MAX);

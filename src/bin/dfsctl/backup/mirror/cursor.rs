@@ -47,6 +47,8 @@ impl Cursor {
         self.above.is_empty()
     }
 
+    /// Enters the subdirectory `name`.  It remembers the inode of the present directory, so that
+    /// `ascend` notices if another program has moved the subdirectory.
     pub fn descend(&mut self, name: &[u8]) -> io::Result<()> {
         let child = self.dir.open_dir(name)?;
         self.above.push(Inode::Open(&self.dir.0).stat()?.ino);
@@ -88,7 +90,8 @@ impl Names {
         Ok(name)
     }
 
-    /// Adds a subdirectory to the directories `levels`, which are listed from the top.
+    /// Adds the listing of a subdirectory to `levels`, which has one for each directory from the
+    /// top.  The one `LEVELS_KEPT` further up frees its names, and reads them again later.
     pub fn push(levels: &mut Vec<Names>) {
         levels.push(Names::default());
         if let Some(outer) = levels.iter_mut().nth_back(LEVELS_KEPT) {
@@ -97,6 +100,8 @@ impl Names {
         }
     }
 
+    /// Reads the whole directory, and keeps the first `BATCH` names that sort after the last one
+    /// returned.  That bounds the memory for a directory of any size.
     fn read(&mut self, dir: &Dir) -> io::Result<()> {
         let mut least = BinaryHeap::<Vec<u8>>::new();
         dir.for_each_name(|name| {

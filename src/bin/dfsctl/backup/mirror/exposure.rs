@@ -47,7 +47,8 @@ impl Exposure {
         })
     }
 
-    /// Takes each entry of the walk, including the top.
+    /// Counts `node` if it is a set-ID file, a file with capabilities or a device that other users
+    /// can reach and use.  Call it for each entry of the walk, including the top.
     pub fn visit(&mut self, path: &[u8], node: &Node) {
         let attr = &node.attr;
         let is_privileged = match node.kind() {
@@ -66,10 +67,12 @@ impl Exposure {
         self.barriers += usize::from(attr.is_dir() && !admits_others(attr.uid, attr.mode));
     }
 
+    /// Notes that the walk has left `dir`, which thus no longer shields entries from other users.
     pub fn leave(&mut self, dir: &Node) {
         self.barriers -= usize::from(!admits_others(dir.attr.uid, dir.attr.mode));
     }
 
+    /// Warns if `visit` has found set-ID files or devices that other users can reach.
     pub fn warn(&self, label: &Label) {
         if self.count > 0 {
             advise(format!(

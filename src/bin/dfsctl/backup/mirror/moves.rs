@@ -97,8 +97,9 @@ impl Moves {
         Ok(moves)
     }
 
-    /// Keeps the file `name` if it is the copy of a renamed file.  `node` is what the snapshot has
-    /// under that name.  Returns whether the name is removed.
+    /// If the local file `name` is the copy of a renamed file, links it into `.dfsd/moved` for
+    /// reuse under its new name.  It then removes `name`, unless `node`, which the snapshot has
+    /// there, is still that file.  Returns whether it has removed the name.
     pub fn set_aside(
         &mut self,
         dir: &Dir,
@@ -140,12 +141,14 @@ impl Moves {
         }))
     }
 
+    /// Removes `.dfsd/moved`, with the copies of renamed files that were not used.
     pub fn finish(mut self) -> io::Result<()> {
         self.held.clear();
         self.remove_unneeded()?;
         fs::remove_dir(MOVED)
     }
 
+    /// Removes each file in `.dfsd/moved` that is not held for a file of the snapshot.
     fn remove_unneeded(&self) -> io::Result<()> {
         let mut names = Names::default();
         while let Some(name) = names.next(&self.dir, None)? {
@@ -168,6 +171,7 @@ fn open(own: &Dir) -> io::Result<(Dir, HashSet<u64>)> {
     Ok((dir, leftovers))
 }
 
+/// Where the copy of the source inode `ino` is set aside, relative to `.dfsd`.
 fn path(ino: u64) -> io::Result<CString> {
     Ok(CString::new(format!("{MOVED}/{ino}"))?)
 }

@@ -65,7 +65,9 @@ pub struct Mirror {
 }
 
 impl Claim {
-    /// Changes nothing in an existing mirror.
+    /// Confines the process to the directory `path`, which it creates if necessary, and locks that
+    /// against other runs.  The directory must be empty or a mirror; nothing in a mirror is
+    /// changed.
     pub fn new(path: &Path) -> io::Result<Claim> {
         let (path, place) = locate(path)?;
         let top = confine(&path)?;
@@ -90,14 +92,16 @@ impl Claim {
         )))
     }
 
-    /// Tells a mirror from a copy of it, which may be in use for something else.  Device numbers are
-    /// left out, because a reboot can change them.
+    /// The inode numbers of the mirror and of `.dfsd`, as text.  They tell a mirror from a copy of
+    /// it, which may be in use for something else.  Device numbers are left out, because a reboot
+    /// can change them.
     pub fn inodes(&self) -> io::Result<String> {
         let ino = |dir: &Dir| Inode::Open(&dir.0).stat().map(|attr| attr.ino.0);
         Ok(format!("{} {}", ino(&self.top)?, ino(&self.own)?))
     }
 
-    /// Removes the completion marker, and replaces `.dfsd/source`.
+    /// Begins an update: makes `.dfsd` the working directory, removes the completion marker, and
+    /// writes `source` to `.dfsd/source`.
     pub fn begin(self, source: &impl Display) -> io::Result<Mirror> {
         let Claim { top, own, place } = self;
         own.make_current()?;
@@ -127,6 +131,8 @@ impl Mirror {
         }
     }
 
+    /// Syncs the mirror's entire file system.  It does nothing on a system without syncfs(2), where
+    /// `sync` has synced each file.
     pub fn sync_all(&self) -> io::Result<()> {
         syncfs(&self.top.0).unwrap_or(Ok(()))
     }
@@ -160,6 +166,7 @@ impl Drop for Mirror {
     }
 }
 
+/// The name under which a file is prepared in `.dfsd`, the working directory, before its rename.
 pub fn new_path() -> &'static Path {
     Path::new(OsStr::from_bytes(NEW.to_bytes()))
 }

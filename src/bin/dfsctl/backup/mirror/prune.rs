@@ -34,6 +34,8 @@ struct Prune<'a> {
     levels: Vec<Names>,
 }
 
+/// The first pass of a mirror: removes each local name below `top` that the snapshot's directory
+/// `root` lacks or has with another file type.  Copies of renamed files are set aside in `moves`.
 pub fn prune(
     session: &mut Session,
     root: &Node,
@@ -62,6 +64,9 @@ pub fn prune(
 }
 
 impl Prune<'_> {
+    /// Handles one entry of the snapshot: removes the local names that sort before it, and the
+    /// local file of its name if that has another type.  The walk descends only if both are
+    /// directories.
     fn entry(&mut self, walk: &mut Walk, node: &Node) -> io::Result<()> {
         let name = walk.name();
         let local = if self.remove_before(Some(name))? && walk.path() != OWN {
@@ -85,13 +90,17 @@ impl Prune<'_> {
         Ok(())
     }
 
+    /// Removes the local names after the snapshot's last entry, and returns to the parent
+    /// directory.
     fn leave(&mut self) -> io::Result<()> {
         self.remove_before(None)?;
         self.levels.pop();
         self.cursor.ascend()
     }
 
-    /// Removes the remaining names before `limit`, or all.  Returns whether `limit` exists.
+    /// Removes the local names of the current directory that sort before `limit` and were not
+    /// visited yet, since the snapshot lacks them.  None removes all the rest.  Returns whether
+    /// `limit` exists.
     fn remove_before(&mut self, limit: Option<&[u8]>) -> io::Result<bool> {
         while let Some(names) = self.levels.last_mut() {
             let Some(name) = names.next(&self.cursor.dir, limit)? else {

@@ -71,6 +71,8 @@ pub struct Origin {
 }
 
 impl Source {
+    /// Describes `path` in the snapshot `tree`, and asks raftd for its log index and past
+    /// recoveries.
     pub fn new(socket: &Path, tree: &Tree, path: &TreePath) -> Outcome<Source> {
         let applied = status::summary(socket)?.applied;
         let recoveries = status::show(socket, &CtlReq::ShowRecoveries)?.recoveries;
@@ -110,6 +112,7 @@ impl Source {
         Ok(new)
     }
 
+    /// The new contents of `.dfsd/source`, for the mirror whose local inode numbers are `inodes`.
     fn origin(&self, inodes: String) -> Origin {
         Origin {
             name: self.name.clone(),
@@ -158,9 +161,10 @@ fn refusal(problem: &str) -> Failure {
     ))
 }
 
-/// Stands in for the identity.  Inode numbers only grow, so in the mirror's cluster, those up to
-/// the highest in the mirror belong to older files or are gone.  A new cluster has used them later.
-/// If all are gone, nothing tells the two apart, and only a `path` without files is refused.
+/// Guesses whether a mirror without a cluster identity came from this cluster.  Inode numbers only
+/// grow, so in the mirror's cluster, those up to the highest in the mirror belong to older files or
+/// are gone.  A new cluster has used them later.  If all are gone, nothing tells the two apart, and
+/// only a `path` without files is refused.
 fn has_common_past(
     session: &mut Session,
     tree: &Tree,

@@ -77,7 +77,7 @@ pub struct NewState {
     len: u64,
 }
 
-/// A time in the form that stamps have.
+/// Packs a time into one number, with the nanoseconds in the low 30 bits, as a `Stamp` stores it.
 pub fn packed(sec: i64, nsec: u32) -> u64 {
     (sec as u64) << 30 | u64::from(nsec)
 }
@@ -87,6 +87,8 @@ fn ctime(attr: &Attr) -> u64 {
 }
 
 impl Stamp {
+    /// Records the attributes of the source `node` and its copy `local` by which a later run can
+    /// tell that neither has changed.
     fn new(node: &Node, local: &Attr) -> Stamp {
         Stamp {
             local_ino: local.ino,
@@ -105,7 +107,8 @@ impl Stamp {
         (self.source_ino, self.source_ctime)
     }
 
-    /// Whether the copy may have this version of the source's data.
+    /// Whether the copy may have this version of the source's data.  A stamp without a ctime
+    /// records no version, so any is possible.
     pub fn may_have_version(self, version: u64) -> bool {
         self.source_version == version || self.source_ctime == 0
     }
@@ -120,6 +123,8 @@ impl Stamp {
 }
 
 impl History {
+    /// Compares a file's stamp from the last run, `old`, with its source `node` and its copy
+    /// `local`.
     pub fn of(old: Option<Stamp>, node: &Node, local: &Attr) -> History {
         match old {
             Some(old) if old == Stamp::new(node, local) => History::Unchanged,
@@ -132,7 +137,7 @@ impl History {
 }
 
 impl Record {
-    /// Cuts the path off after `path_max` bytes.
+    /// Reads one record of the state file, and keeps at most `path_max` bytes of its path.
     fn read(from: &mut impl Read, path_max: u64) -> io::Result<Record> {
         let mut numbers = [[0; 8]; 8];
         from.read_exact(numbers.as_flattened_mut())?;
@@ -156,6 +161,7 @@ impl Record {
         Ok(Record { path, stamp })
     }
 
+    /// Whether the walk reaches this record's path before `path`.  Paths are compared name by name.
     fn is_before(&self, path: &[u8]) -> bool {
         let is_slash = |byte: &u8| *byte == b'/';
         self.path.split(is_slash).lt(path.split(is_slash))
@@ -163,6 +169,8 @@ impl Record {
 }
 
 impl Records {
+    /// Opens the last run's state and reads its first record.  An error counts as a missing state,
+    /// which only makes the run compare more files.
     pub fn open(own: &Dir) -> Records {
         let file = own.open_file(STATE.as_bytes()).ok().map(BufReader::new);
         let mut records = Records { file, next: None };
@@ -174,7 +182,8 @@ impl Records {
         self.file.is_none()
     }
 
-    /// The stamp of `path`.  Paths must come in the order of the walk.
+    /// Advances to `path`, and returns its stamp from the last run, if it has one.  Paths must come
+    /// in the order of the walk.
     pub fn at(&mut self, path: &[u8]) -> Option<Stamp> {
         while self.next.as_ref()?.is_before(path) {
             self.next();

@@ -83,7 +83,9 @@ impl From<Failure> for Error {
     }
 }
 
-/// Returns the number of omissions, each of which has been reported.  The result is on the disk.
+/// The second pass of a mirror: creates or replaces each local file that differs from the
+/// snapshot's directory `root`.  Returns the number of omissions, each of which has been reported.
+/// The result is on the disk.
 pub fn update(
     session: &mut Session,
     root: &Node,
@@ -130,12 +132,15 @@ pub fn update(
 }
 
 impl Update<'_> {
+    /// Reports and counts something of the current entry that cannot be stored.  The run continues.
     fn omit(&mut self, why: &str) {
         self.omitted += 1;
         show_progress("");
         log_warnx!("dfsctl: {}: {why}", self.label.of(self.walk.path()));
     }
 
+    /// Updates the local file for one entry of the snapshot, or creates and enters its directory.
+    /// Sockets are not copied.
     fn entry(&mut self, node: &Node) -> Result<(), Error> {
         if node.kind() == S_IFSOCK {
             return Ok(());
@@ -169,7 +174,9 @@ impl Update<'_> {
         }
     }
 
-    /// Updates a name that is not a directory.
+    /// Updates a name that is not a directory.  It links to an earlier name of the same file, or
+    /// keeps an equal local copy, or else writes a new one.  `local` is the file that has the name
+    /// now.
     fn file(&mut self, node: &Node, local: Option<Attr>) -> Result<(), Error> {
         if let Some(&first) = self.first_names.get(&node.ino()) {
             return Ok(self.link(first, local)?);
@@ -194,7 +201,8 @@ impl Update<'_> {
         Ok(())
     }
 
-    /// A directory gets its attributes last, since its entries change its time.
+    /// Sets the attributes of a finished directory, and returns to its parent.  The attributes come
+    /// last, since changing its entries changes its time.
     fn leave(&mut self, node: &Node) -> Result<(), Error> {
         self.exposure.leave(node);
         let dir = self.cursor.dir.0.try_clone()?;
@@ -203,7 +211,8 @@ impl Update<'_> {
         Ok(self.cursor.ascend()?)
     }
 
-    /// Makes the current name a link to the file at the position `first` of the state.
+    /// Makes the current name a hard link to the copy that an earlier name of the file has got.
+    /// `first` is the position of that name's record in the new state file.
     fn link(&mut self, first: u64, local: Option<Attr>) -> io::Result<()> {
         let (path, ino) = self.state.added(first)?;
         if local.is_some_and(|local| local.ino == ino) {
@@ -237,6 +246,8 @@ impl Update<'_> {
         Ok(Some(Inode::Open(&file).stat()?))
     }
 
+    /// Tries to keep `local`, the file that already has the current name, as the copy of `node`.
+    /// Returns its final attributes, or None if it is missing or must be replaced.
     fn keep_in_place(&mut self, node: &Node, local: Option<Attr>) -> Kept {
         let Some(local) = local else {
             return Ok(None);
@@ -246,7 +257,8 @@ impl Update<'_> {
         self.keep(node, &local, history, open)
     }
 
-    /// Keeps a local file if it has the data of `node`, and updates its attributes.
+    /// Keeps a local file if it has the data of `node`, and updates its attributes.  Returns those,
+    /// or None if it must be replaced.  `open` is called only if `history` leaves a doubt.
     fn keep(
         &mut self,
         node: &Node,
@@ -280,6 +292,8 @@ impl Update<'_> {
         Ok(Some(inode.stat()?))
     }
 
+    /// Compares the local `file` with the data of `node`, including its holes.  Their sizes are
+    /// equal.
     fn has_data(&mut self, file: &File, node: &Node) -> Result<bool, Error> {
         let mut reader = node.reader(self.session)?;
         let mut end = 0;
@@ -359,6 +373,7 @@ impl Update<'_> {
     }
 }
 
+/// Whether a local inode already has the mode, owner, mtime and extended attributes of `node`.
 fn has_attributes(inode: Inode<'_>, node: &Node) -> io::Result<bool> {
     let key = |attr: &Attr| (attr.mode, attr.uid, attr.gid, attr.mtime);
     Ok(key(&inode.stat()?) == key(&node.attr) && xattr_changes(inode, node)?.is_empty())
@@ -367,6 +382,8 @@ fn has_attributes(inode: Inode<'_>, node: &Node) -> io::Result<bool> {
 /// The name of an extended attribute and its new value; None removes it.
 type XattrChange<'a> = (Vec<u8>, Option<&'a [u8]>);
 
+/// Lists the removals, and then the new values, that give a local inode the extended attributes of
+/// `node`.
 fn xattr_changes<'a>(inode: Inode<'_>, node: &'a Node) -> io::Result<Vec<XattrChange<'a>>> {
     let mut local = BTreeMap::from_iter(inode.xattrs()?);
     let differing = node

@@ -50,13 +50,15 @@ pub struct Decider {
 }
 
 impl Decider {
-    /// Prepares for another walk, which need not compare the same files again.
+    /// Prepares for another walk, which need not compare the same files again.  `taken` are the
+    /// live inodes that are already assigned to a file of the snapshot.
     pub fn restart(&mut self, taken: impl Iterator<Item = u64>) {
         self.links.clear();
         self.taken = taken.collect();
     }
 
-    /// `old` is the live file and `new` that of the snapshot.  They have the same type.
+    /// Decides whether the live file `old` can stay in place of the snapshot's `new`, which has the
+    /// same type.  If so, it records the pair, so that hard links come out as in the snapshot.
     pub fn decide(&mut self, session: &mut Session, old: &Node, new: &Node) -> Outcome<Verdict> {
         let verdict = if attributes_differ(old, new) {
             Verdict::Adjust
@@ -88,21 +90,28 @@ impl Decider {
         Ok(verdict)
     }
 
+    /// The live inode chosen at an earlier name of the snapshot's file `source`.  Returns None if
+    /// there was no earlier name, and `Some(None)` if that name gets a new inode.
     pub fn linked(&self, source: &Node) -> Option<Option<u64>> {
         self.links.get(&source.ino()).copied()
     }
 
+    /// Records which `live` inode all names of the snapshot's file `source` get; None means a new
+    /// one.
     pub fn link(&mut self, source: &Node, live: Option<u64>) {
         if source.attr.nlink > 1 {
             self.links.insert(source.ino(), live);
         }
     }
 
+    /// Whether the live inode is already assigned to a file of the snapshot, so that no other may
+    /// use it.
     pub fn is_taken(&self, live: u64) -> bool {
         self.taken.contains(&live)
     }
 
-    /// A file with another size or time is taken to differ, without reading it.
+    /// Whether two files have the same contents; the result of reading them is cached.  A file with
+    /// another size or time is taken to differ, without reading it.
     fn has_same_data(&mut self, session: &mut Session, old: &Node, new: &Node) -> Outcome<bool> {
         let key = |node: &Node| (node.attr.size, node.attr.mtime, node.attr.rdev);
         if key(old) != key(new) || old.target != new.target {
@@ -157,6 +166,7 @@ impl Blocks {
         Ok(Blocks { reader, ready })
     }
 
+    /// Returns the next block that is not all zeros, with its offset; None at the end of the file.
     fn next(&mut self, session: &mut Session) -> Outcome<Option<(u64, Vec<u8>)>> {
         while self.ready.is_empty() {
             let Some((offset, data)) = self.reader.next(session)? else {

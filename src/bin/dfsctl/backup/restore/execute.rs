@@ -87,6 +87,9 @@ enum Change {
     SetMetadata(Handle, Metadata),
 }
 
+/// Makes the planned changes to the live tree.  `session` reads the snapshots, of which `before`
+/// has the previous state, and `for_writing` carries the changes.  A failure removes temporary
+/// files.
 pub fn execute(
     session: &mut Session,
     for_writing: Session,
@@ -136,6 +139,8 @@ fn metadata(node: &Node) -> Metadata {
 }
 
 impl Restore<'_> {
+    /// Performs the restore: secures the live inodes that are reused, removes names in a first
+    /// pass, writes in a second, and finally sets the quotas of recreated directories.
     fn run(&mut self, place: &Place, mut decider: Decider, mut choices: Choices) -> Outcome {
         self.writer.set_label(escape(&self.job.to.0));
         for (source, reuse) in std::mem::take(&mut choices.reused) {
@@ -159,7 +164,9 @@ impl Restore<'_> {
         self.writer.publish()
     }
 
-    /// A repeated restore leaves existing parents alone, so a new one must appear complete.
+    /// Creates a missing directory above the destination, with the attributes of `model`.  It is
+    /// prepared under a temporary name: a repeated restore leaves existing parents alone, so a new
+    /// one must appear complete.
     fn create_parent(&mut self, dir: &Handle, steps: &Steps, model: &Node) -> Outcome<Handle> {
         let temporary = self.temporary_name(dir, steps, model)?;
         let new = self.writer.create(dir, &temporary, Kind::Dir)?;
@@ -171,7 +178,9 @@ impl Restore<'_> {
         Ok(new)
     }
 
-    /// Returns whether an inode can still be reused as planned, and parks it if it needs that.
+    /// Returns whether a live inode can still be reused for the snapshot's file `source`, as
+    /// planned.  If it is about to lose all its names, this links it into a temporary directory
+    /// (parks it).
     fn secure(&mut self, source: InodeNo, reuse: Reuse) -> Outcome<bool> {
         let Reuse { ino, nlink, .. } = reuse;
         let Some(top) = reuse.park_in else {
@@ -190,7 +199,8 @@ impl Restore<'_> {
         Ok(true)
     }
 
-    /// The directory for parked files in `top`.  None if there is no space or quota for it.
+    /// Returns the temporary directory in `top` that keeps renamed files until they get their old
+    /// names, and creates it at the first call.  Returns None if there is no space or quota for it.
     fn parking_dir(&mut self, top: u64) -> Outcome<Option<InodeNo>> {
         if !self.parking.contains_key(&top) {
             let mkdir = FsOp::Mkdir {
@@ -218,6 +228,9 @@ impl Restore<'_> {
         Ok(self.parking.remove(&top).is_some())
     }
 
+    /// The first pass: removes the live names that the snapshot lacks, so that their quota is free
+    /// for the writes.  It also removes the inodes in `early`, whose replacements would not fit
+    /// beside them.
     fn remove_extra(&mut self, parent: Handle, mut steps: Steps, early: &HashSet<u64>) -> Outcome {
         let mut dirs = vec![parent];
         while let (Some(step), Some(dir)) = (steps.next(self.session)?, dirs.last()) {
@@ -267,6 +280,8 @@ impl Restore<'_> {
         Ok(())
     }
 
+    /// The second pass: creates, replaces and adjusts files until they equal the snapshot.  Each
+    /// new file is prepared under a temporary name, and then renamed into place.
     fn write_missing(&mut self, parent: Handle, mut steps: Steps) -> Outcome {
         let mut dirs = vec![parent];
         while let (Some(step), Some(dir)) = (steps.next(self.session)?, dirs.last().cloned()) {
@@ -309,11 +324,14 @@ impl Restore<'_> {
         self.flush()
     }
 
+    /// Gives `file` the owner, mode, times and extended attributes of `to`, and returns it.
     fn adjust(&mut self, file: Handle, to: &Node) -> Outcome<Handle> {
         self.writer.set_metadata(&file, &metadata(to), None)?;
         Ok(file)
     }
 
+    /// Queues `change` in the writer.  With `is_deferred` it is kept until `flush` instead, when it
+    /// is known whether new files could take over their data from the snapshot or need a copy.
     fn submit(&mut self, change: Change, is_deferred: bool) -> Outcome {
         if is_deferred {
             self.deferred.push((self.writer.label(), change));
@@ -351,7 +369,8 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// A directory gets its attributes last, since its entries change its time.
+    /// Finishes a directory: sets its attributes, last because its entries change its time, and
+    /// notes whether it must get its quota back.  `is_touched` says that its entries have changed.
     fn leave(&mut self, dir: Handle, steps: &Steps, pair: &Pair, is_touched: bool) -> Outcome {
         let (old, Some(new)) = (pair.old.as_ref(), &pair.new) else {
             return Ok(());
@@ -395,8 +414,9 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// Returns the unused name under which `node` is prepared.  The first pass has removed what an
-    /// earlier run has left, but only below the destination.
+    /// Returns the unused name under which `node` is prepared, and records it for `clean_up`.  The
+    /// first pass has removed what an earlier run has left, but only below the destination, so any
+    /// other leftover is removed here.
     fn temporary_name(&mut self, dir: &Handle, steps: &Steps, node: &Node) -> Outcome<Vec<u8>> {
         if self.temporary.len() >= BATCH {
             self.flush()?;
@@ -468,6 +488,9 @@ impl Restore<'_> {
         Ok(file)
     }
 
+    /// Whether a new file can take over (adopt) the data of `node` instead of copying it: the plan
+    /// says so, and only snapshots have that data.  It may wait for a removed file to release the
+    /// data.
     fn may_adopt(&mut self, node: &Node) -> Outcome<bool> {
         if !self.order.adoptions.remove(&node.attr.ino) {
             return Ok(false);
@@ -484,7 +507,7 @@ impl Restore<'_> {
         Ok(found == Some(DataOwner::Snapshots))
     }
 
-    /// Waits until all changes are committed.
+    /// Waits until all changes are committed, including those deferred until an adoption's result.
     fn flush(&mut self) -> Outcome {
         self.writer.flush()?;
         let current = self.writer.label();
@@ -506,7 +529,7 @@ impl Restore<'_> {
         }
     }
 
-    /// Whether a file has no other name than that in `dir`.
+    /// Whether `dir` contains a file that has no other name, and would be lost with the directory.
     fn has_last_name(&mut self, dir: InodeNo) -> Outcome<bool> {
         let mut entries = Entries::of(dir);
         while let Some(entry) = entries.next(&mut self.writer)? {

@@ -31,7 +31,8 @@ pub const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 pub const PATIENCE: Duration = Duration::from_secs(5);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// `ino` has its slot.  None if the data must be copied.
+/// Asks raftd who has the data of the snapshot's file `ino`, a number that includes the snapshot's
+/// slot.  Returns None if the data must be copied.
 pub fn ask(session: &mut Session, ino: InodeNo) -> Outcome<Option<DataOwner>> {
     match session.call(FsOp::Backup(BackupOp::DataOwner { ino }))? {
         Ok(FsRep::DataOwner(owner)) => Ok(owner),
@@ -49,7 +50,8 @@ fn getattr(session: &mut Session, ino: InodeNo) -> Outcome<Option<Attr>> {
     })
 }
 
-/// The link count of the live inode that `source`, with its slot, shows, if it has the same data.
+/// If the snapshot's file `source` still exists as a live inode with the same data, returns that
+/// inode's link count.  The number `source` includes the snapshot's slot.
 pub fn original(session: &mut Session, source: InodeNo) -> Outcome<Option<u32>> {
     let Some(now) = getattr(session, split_ino(source).1)? else {
         return Ok(None);
@@ -71,8 +73,9 @@ pub fn leftover(session: &mut Session, job: &Job, node: &Node) -> Outcome<Option
     Ok(found.is_some_and(|it| it.ino() == ino.0).then_some(ino))
 }
 
-/// Like `ask`, but waits up to `patience` for the release of a removed file.  After waiting in vain
-/// it sets that to zero, so that many open files take no longer than one.
+/// Asks who has the data of `node`, waiting up to `patience` for a removed file to release it.
+/// After waiting in vain it sets that to zero, so that many open files take no longer than one.
+/// Returns None if the data must be copied, as for a small file.
 pub fn find(
     session: &mut Session,
     node: &Node,

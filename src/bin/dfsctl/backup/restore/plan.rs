@@ -100,8 +100,9 @@ struct Sum {
     patience: Duration,
 }
 
-/// Only the end of a walk shows which live inodes can be reused.  If any can, a second walk sums
-/// the steps that result.
+/// Sums what a restore would allocate, free and destroy, without changing anything.  Only the end
+/// of a walk shows which live inodes can be reused.  If any can, a second walk sums the steps that
+/// result.
 pub fn plan(
     session: &mut Session,
     socket: &Path,
@@ -144,11 +145,14 @@ fn xattr_charge(node: &Node) -> u64 {
 }
 
 impl Sum {
+    /// The index in `Plan::quotas` of the quota that is set on the directory `path` itself, if any.
     fn quota_at(&self, path: &[u8]) -> Option<usize> {
         let found = self.quota_paths.get(&*String::from_utf8_lossy(path));
         found.copied()
     }
 
+    /// Adds the cost of every step of the restore to the plan, keeping track of the quota that
+    /// covers the current directory.
     fn add_all(
         &mut self,
         session: &mut Session,
@@ -272,6 +276,8 @@ impl Sum {
         Ok(())
     }
 
+    /// Counts a new inode for the snapshot's file `new`, with its name, data and attributes.
+    /// `transfer` says how it gets its data.
     fn create(&mut self, level: Level, new: &Node, transfer: Transfer) {
         let size = new.attr.size;
         let xattrs = xattr_charge(new);
@@ -296,6 +302,8 @@ impl Sum {
         });
     }
 
+    /// Counts a further name for an inode that needs no new data.  It notes `path` if the link
+    /// would cross the boundary of a quota, which makes the plan fail.
     fn link(&mut self, level: Level, path: &[u8], new: &Node) {
         let first = self.copies.get(&new.ino());
         if first.is_some_and(|quota| *quota != level.quota) {
@@ -305,6 +313,8 @@ impl Sum {
         self.adjust(level, new, new);
     }
 
+    /// Counts a change of the live inode `old` to the attributes of `new`.  Only larger extended
+    /// attributes take more quota.
     fn adjust(&mut self, level: Level, old: &Node, new: &Node) {
         let inline = xattr_charge(new).saturating_sub(xattr_charge(old));
         self.change(old);
@@ -324,7 +334,8 @@ impl Sum {
         self.plan.demand.values += inline.unwrap_or(0) + xattr_length(old) as u64;
     }
 
-    /// Takes a name from `old`: in the first pass, or for `new` by the next allocation.
+    /// Counts the loss of one name of the live inode `old`.  Without `new`, the first pass removes
+    /// the name.  With it, the next allocation replaces the file.
     fn unlink(&mut self, level: Level, steps: &Steps, old: &Node, new: Option<&Node>) {
         self.change(old);
         let plan = &mut self.plan;
@@ -391,7 +402,8 @@ impl Sum {
         reused
     }
 
-    /// Credits the inodes that lose all their names.  A locked file is open, and is not freed.
+    /// Completes the plan by crediting the inodes that lose all their names.  A locked file is
+    /// open, and is not freed.  Fails if a hard link would cross the boundary of a quota.
     fn finish(self, job: &Job) -> Outcome<Plan> {
         if let Some(path) = &self.crossing {
             let text = "hard link between two quotas: restore to a new path, \

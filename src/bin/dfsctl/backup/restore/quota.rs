@@ -68,12 +68,15 @@ pub fn covers(quota: usize, inner: usize) -> bool {
 }
 
 impl Allocation {
+    /// The bytes and inodes that this step takes from its quota.
     pub fn charge(&self) -> (i128, i128) {
         let bytes = i128::from(self.data) + i128::from(self.inline);
         (bytes, self.inodes.into())
     }
 
-    /// raftd checks no bytes for an adoption, so the file that it replaces can stay until then.
+    /// The bytes and inodes that must be left in the quota for this step to succeed.  raftd checks
+    /// no bytes for an adoption of a snapshot's data, so the file that it replaces can stay until
+    /// then.
     pub fn checked(&self) -> (i128, i128) {
         if self.transfer == Transfer::Adopt && self.inline == 0 {
             (0, self.inodes.into())
@@ -84,6 +87,7 @@ impl Allocation {
 }
 
 impl Balances {
+    /// Computes what is left of each quota.  A limit of 0 means none, and becomes a huge balance.
     pub fn new(quotas: &[CtlQuota]) -> Balances {
         let left = |limit: u64, used: u64| match limit {
             0 => i128::MAX / 2,
@@ -94,6 +98,8 @@ impl Balances {
         Balances(bytes.zip(inodes).collect())
     }
 
+    /// Adds bytes and inodes to what is left of `quota` and of the global quota, which covers every
+    /// file.
     pub fn add(&mut self, quota: usize, (bytes, inodes): (i128, i128)) {
         for at in [Some(GLOBAL), (quota != GLOBAL).then_some(quota)] {
             if let Some(left) = at.and_then(|at| self.0.get_mut(at)) {
@@ -111,13 +117,15 @@ impl Balances {
         self.add(allocation.quota, (-bytes, -inodes));
     }
 
-    /// `quota` or the global one, if it has less left than this.
+    /// Returns `quota`, or else the global one, if it has fewer bytes or inodes left than are
+    /// given.
     pub fn short_of(&self, quota: usize, (bytes, inodes): (i128, i128)) -> Option<usize> {
         let is_short = |left: &(i128, i128)| bytes > left.0.max(0) || inodes > left.1.max(0);
         let mut quotas = [quota, GLOBAL].into_iter();
         quotas.find(|quota| self.0.get(*quota).is_some_and(is_short))
     }
 
+    /// Whether `quota` or the global one is over its limit of inodes.
     pub fn exceeds_inodes(&self, quota: usize) -> bool {
         let is_exceeded = |at| self.0.get(at).is_some_and(|left: &(_, i128)| left.1 < 0);
         is_exceeded(quota) || is_exceeded(GLOBAL)

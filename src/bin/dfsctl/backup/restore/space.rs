@@ -79,7 +79,9 @@ struct Budget<'a> {
     absent: Option<NodeId>,
 }
 
-/// Fails with both figures unless the plan fits.
+/// Checks that the plan fits the disks and quotas, and returns an order in which it does.  Recently
+/// removed files may still take space, so it waits while a shortage shrinks, and then fails with
+/// the needed and the free amount.  It may take blocks of zeros out of `plan`.
 pub fn check(session: &mut Session, socket: &Path, job: &Job, plan: &mut Plan) -> Outcome<Order> {
     let start = Instant::now();
     let mut least = i128::MAX;
@@ -117,6 +119,7 @@ pub fn check(session: &mut Session, socket: &Path, job: &Job, plan: &mut Plan) -
     }
 }
 
+/// Replaces the limits and usage of the plan's quotas by the `current` ones, keeping their indexes.
 fn update_quotas(plan: &mut Plan, current: Vec<CtlQuota>) {
     let mut current: HashMap<_, _> = current.into_iter().map(|q| (q.path.clone(), q)).collect();
     for quota in &mut plan.quotas {
@@ -195,7 +198,7 @@ fn nonzero_bytes(session: &mut Session, file: &Allocation, most: u64) -> Outcome
 }
 
 impl Shortage {
-    /// None if there is none.  Adding nothing succeeds even beyond a limit.
+    /// Returns a shortage if `need` exceeds `free`.  A need of zero is met even beyond a limit.
     fn new(limit: Limit, need: i128, free: i128) -> Option<Shortage> {
         (need > 0 && need > free).then_some(Shortage {
             limit,
@@ -219,6 +222,7 @@ impl Budget<'_> {
         }
     }
 
+    /// The replaced inode that this step frees.  Nothing is freed while a node is down.
     fn release<'a>(&self, allocation: &'a Allocation) -> Option<&'a Release> {
         allocation
             .release
@@ -226,6 +230,8 @@ impl Budget<'_> {
             .filter(|_| self.absent.is_none())
     }
 
+    /// Whether the new file takes over existing data instead of copying it.  Taking the data of a
+    /// removed file needs all nodes to be up, because each must release that file.
     fn adopts(&self, allocation: &Allocation) -> bool {
         match allocation.transfer {
             Transfer::Copy => false,
@@ -234,8 +240,8 @@ impl Budget<'_> {
         }
     }
 
-    /// The shortage once `freed` inodes are gone.  As in raftd, removals need no space, and only
-    /// data blocks need free bytes.
+    /// The disk space or inodes that the plan lacks once `freed` inodes are gone, if any.  As in
+    /// raftd, removals need no space, and only data blocks need free bytes.
     fn disk_shortage(
         &self,
         session: &mut Session,
@@ -274,6 +280,7 @@ impl Budget<'_> {
         )
     }
 
+    /// The first quota that the whole plan would exceed, even with all that the restore frees.
     fn quota_shortage(&self) -> Option<Shortage> {
         let mut free = Balances::new(&self.plan.quotas);
         let mut need = Balances(vec![(0, 0); self.plan.quotas.len()]);
@@ -291,7 +298,8 @@ impl Budget<'_> {
         })
     }
 
-    /// Waits and removes early only where an allocation needs it.  There must be no shortage.
+    /// Simulates the plan, to find where the restore must wait for removed files to be freed, and
+    /// which files it must remove before writing their replacements.  There must be no shortage.
     /// With `needs_removals`, the disks have space only when the removed files are freed.
     fn order(&self, mut needs_removals: bool) -> Order {
         let mut order = Order::default();
@@ -344,6 +352,7 @@ impl Budget<'_> {
         order
     }
 
+    /// The error for a restore that does not fit, with the needed and the free amount, and advice.
     fn refusal(&self, job: &Job, shortage: &Shortage) -> Failure {
         let (quota, unit) = shortage.limit;
         let show = |amount: i128| {

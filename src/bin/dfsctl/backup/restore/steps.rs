@@ -84,6 +84,7 @@ pub struct Steps<'a> {
 }
 
 impl<'a> Steps<'a> {
+    /// Starts a walk that compares the destination, as found in `place`, with the snapshot.
     /// `with_data` fetches small files with their listings.
     pub fn new(
         job: &'a Job,
@@ -119,6 +120,8 @@ impl<'a> Steps<'a> {
         self.walk.skip();
     }
 
+    /// Returns the next step of the restore: first the missing parents of the destination, and then
+    /// the differences between the trees.  Returns None at the end.
     pub fn next(&mut self, session: &mut Session) -> Outcome<Option<Step>> {
         if let Some(count) = self.parents.next() {
             let path = prefix(&self.job.to, count);
@@ -142,6 +145,8 @@ impl<'a> Steps<'a> {
         Ok(None)
     }
 
+    /// Chooses the step for one name, or None if nothing changes.  It also notes whether the step
+    /// changes the entries of the parent directory, whose time must then be set again.
     fn entry(&mut self, session: &mut Session, pair: Pair) -> Outcome<Option<Step>> {
         let is_dir = pair.is_dir();
         let step = match (pair.old, pair.new) {
@@ -156,7 +161,8 @@ impl<'a> Steps<'a> {
         Ok(step)
     }
 
-    /// None if the live file stays as it is.
+    /// Chooses the step that makes the live file `old` equal to the snapshot's `new`, which is not
+    /// a directory.  Returns None if the live file stays as it is.
     fn file(
         &mut self,
         session: &mut Session,
