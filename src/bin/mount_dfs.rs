@@ -270,6 +270,7 @@ fn send(connection: &mut Connection, req: &CtlReq) -> Result<(), ImsgError> {
     Ok(connection.flush_blocking()?)
 }
 
+/// Waits for the next message from raftd.  Exits if that is an error message.
 fn recv(connection: &mut Connection) -> Result<CtlRep, ImsgError> {
     let imsg = connection.recv_blocking()?;
     match imsg.ok_or(ImsgError::Truncated)?.msg {
@@ -299,6 +300,7 @@ fn show(connection: &mut Connection, with_summary: bool) -> Result<Status, ImsgE
     }
 }
 
+/// Sends a mount or unmount request, and waits for its result.
 fn action(connection: &mut Connection, req: &CtlReq) -> Result<CtlResult, ImsgError> {
     send(connection, req)?;
     loop {

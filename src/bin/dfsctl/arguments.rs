@@ -49,6 +49,7 @@ fn bad(word: &OsStr, cause: &str) -> Failure {
     Failure::Error(format!("{}: {cause}", word.display()))
 }
 
+/// Parses `word` as a `T`.  `cause` is the error message if that fails.
 fn value<T: FromStr>(word: &OsStr, cause: &str) -> Outcome<T> {
     word.to_string_lossy().parse().map_err(|_| bad(word, cause))
 }
@@ -66,6 +67,8 @@ pub fn number(words: &[OsString]) -> Outcome<u64> {
     }
 }
 
+/// Parses `words` as exactly one node ID.  `Command::request` has already replaced a name by its
+/// ID.
 pub fn node(words: &[OsString]) -> Outcome<NodeId> {
     match words {
         [] => Err(missing("node")),
@@ -78,10 +81,12 @@ pub fn optional_node(words: &[OsString]) -> Outcome<Option<NodeId>> {
     words.first().map(|_| node(words)).transpose()
 }
 
+/// Builds the request of dfsctl promote (`votes` is true) or demote.
 pub fn set_voter(words: &[OsString], votes: bool) -> Outcome<CtlReq> {
     node(words).map(|node| CtlReq::SetVoter { node, votes })
 }
 
+/// Parses the arguments of dfsctl address: `node address [port]`.
 pub fn address(words: &[OsString]) -> Outcome<CtlReq> {
     let (first, words) = words.split_at(words.len().min(1));
     let node = node(first)?;
@@ -95,6 +100,7 @@ pub fn address(words: &[OsString]) -> Outcome<CtlReq> {
     Ok(CtlReq::SetAddress { node, addr })
 }
 
+/// Parses the arguments of dfsctl init: `name [address]`.
 pub fn init(args: Args) -> Outcome<CtlReq> {
     let (cluster, addr) = match args.operands.as_slice() {
         [] => return Err(missing("name of the cluster")),
@@ -112,6 +118,8 @@ pub fn init(args: Args) -> Outcome<CtlReq> {
     Ok(CtlReq::Init { cluster, addr })
 }
 
+/// Parses the arguments of dfsctl join: `[-f] [-l | -w] token`.  The token "-" is read from
+/// standard input, where ps(1) does not show it.
 pub fn join(mut args: Args) -> Outcome<CtlReq> {
     let force = args.has('f');
     args.options.retain(|(option, _)| *option != 'f');
@@ -133,6 +141,7 @@ pub fn join(mut args: Args) -> Outcome<CtlReq> {
     Ok(CtlReq::Join { token, role, force })
 }
 
+/// Parses the argument of dfsctl revoke: a join token or its ID.
 pub fn revoke(words: &[OsString]) -> Outcome<CtlReq> {
     match words {
         [token] if token.len() <= TOKEN_MAX => {
@@ -155,10 +164,12 @@ pub fn name(words: &[OsString]) -> Outcome<String> {
     }
 }
 
+/// Builds the request of dfsctl snapshot hold (`is_held` is true) or snapshot release.
 pub fn hold(words: &[OsString], is_held: bool) -> Outcome<CtlReq> {
     name(words).map(|name| CtlReq::HoldSnapshot { name, is_held })
 }
 
+/// Parses the arguments of dfsctl snapshot every: `period keep number [grace period | never]`.
 pub fn schedule(words: &[OsString]) -> Outcome<CtlReq> {
     let seconds = |word| value(word, "not a period from 1s to 366d, such as 15m or 1h");
     let seconds = |word| seconds(word).map(|Period(seconds)| seconds);
@@ -179,6 +190,7 @@ pub fn schedule(words: &[OsString]) -> Outcome<CtlReq> {
     Ok(CtlReq::SetSchedule(schedule, grace))
 }
 
+/// Parses a number of bytes or inodes, which may have a unit, as in 256M.
 fn amount(value: &OsStr) -> Outcome<u64> {
     match parse_size(&value.to_string_lossy()) {
         Some(Some(n)) => Ok(n),
@@ -187,6 +199,8 @@ fn amount(value: &OsStr) -> Outcome<u64> {
     }
 }
 
+/// Parses the options of dfsctl minfree.  -b and -i set the bytes and inodes that are reserved for
+/// root; without either, the request shows them.
 pub fn minfree(args: Args) -> Outcome<CtlReq> {
     let mut bytes = None;
     let mut inodes = None;
@@ -203,6 +217,8 @@ pub fn minfree(args: Args) -> Outcome<CtlReq> {
     }
 }
 
+/// Parses the arguments of dfsctl quota.  -b and -i set the limits of a path, and -d deletes its
+/// quota.  Without options, the request shows one quota or all.
 pub fn quota(args: Args) -> Outcome<CtlReq> {
     let mut bytes = None;
     let mut inodes = None;

@@ -31,7 +31,8 @@ const LIMIT: Duration = Duration::from_secs(2);
 /// What the command has said about its changes.
 static NOTE: Mutex<Option<String>> = Mutex::new(None);
 
-/// Queues the name under which the user has logged in, if the environment has one.
+/// Queues a message that tells raftd the user's login name for its audit log, if the environment
+/// has one.  An error is ignored, because logging must never stop a command.
 pub fn claim_login(connection: &mut Connection) {
     let variables = ["SUDO_USER", "DOAS_USER", "LOGNAME"].into_iter();
     let mut names = variables.filter_map(std::env::var_os);
@@ -52,7 +53,8 @@ pub fn note(text: &str) {
 pub struct Entry(Connection);
 
 impl Entry {
-    /// Returns None if raftd will not log the result.  The command reports an absent raftd itself.
+    /// Has raftd log that `command` begins with the arguments `words`.  Returns None if raftd will
+    /// not log the result.  The command reports an absent raftd itself.
     pub fn begin(socket: &Path, command: Audited, words: &[OsString]) -> Option<Entry> {
         let words = words.iter().map(|word| shell_word(&word.to_string_lossy()));
         let arguments = shorten(&Vec::from_iter(words).join(" "), TEXT_MAX);
@@ -66,6 +68,8 @@ impl Entry {
         }
     }
 
+    /// Has raftd log the result of the command, with the text that `note` has collected.  A failure
+    /// to log is ignored.
     pub fn end(mut self, outcome: &Outcome) {
         let result = match outcome {
             Ok(()) => "ok".into(),

@@ -64,6 +64,8 @@ pub fn text(records: &Records) -> String {
     heading(records) + "\n" + &table(columns, &rows)
 }
 
+/// The line above the table: the name of the cluster, and whether this node is no member or the
+/// nodes run different releases.
 fn heading(records: &Records) -> String {
     let name = visible(&records.cluster.name);
     let releases = records.overviews.iter().filter_map(|n| n.release.as_ref());

@@ -39,6 +39,7 @@ fn deferred() -> MutexGuard<'static, Option<Vec<String>>> {
     DEFERRED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Applies -I and -y: prints advice at once, and opens the terminal if questions will be asked.
 /// Call it before pledge(2) and before dropping privileges, which prevent opening the terminal.
 pub fn init(flags: Flags) {
     if flags.is_interactive {
@@ -73,8 +74,9 @@ pub fn will_ask() -> bool {
     TERMINAL.get().is_some()
 }
 
-/// `what` says what the command is about to destroy.  With -I, fails unless the user agrees.  The
-/// wait has no limit, so the caller must have no watchdog and no idle control connection.
+/// Announces a destructive step, which `what` describes, and notes it for the audit log.  With -I
+/// and without -y, it fails unless the user agrees.  The wait has no limit, so the caller must have
+/// no watchdog and no idle control connection.
 pub fn destroy(what: &str) -> Outcome {
     audit::note(what);
     let cause = match TERMINAL.get() {
@@ -86,6 +88,7 @@ pub fn destroy(what: &str) -> Outcome {
     Err(Failure::error(cause))
 }
 
+/// Prints `notice` and a question on the terminal, and returns whether the answer is yes.
 fn ask(mut terminal: &File, notice: &str) -> io::Result<bool> {
     show_progress("");
     terminal.write_all(format!("dfsctl: {notice}\nContinue? [y/N] ").as_bytes())?;

@@ -50,7 +50,7 @@ pub fn is_help(word: &OsStr) -> bool {
 }
 
 impl Flags {
-    /// Takes `word` if it is one of these options and nothing else.
+    /// If `word` is exactly -h, --help, -I or -y, sets its flag and returns true.
     pub fn take(&mut self, word: &OsStr) -> bool {
         self.wants_help |= is_help(word);
         self.is_confirmed |= word == "-y";
@@ -58,7 +58,9 @@ impl Flags {
         is_help(word) || word == "-I" || word == "-y"
     }
 
-    /// Takes these options out of the arguments of a command, and returns the rest.
+    /// Records the common options among the arguments `words` of a command, and returns the other
+    /// words.  `options` is the command's getopt(3) string and `kinds` are its operands; they tell
+    /// which words are values or belong to another program.
     pub fn strip(&mut self, options: &str, kinds: &[Operand], words: &[OsString]) -> Vec<OsString> {
         let mut words = words.iter();
         let mut kept = Vec::new();
@@ -90,7 +92,8 @@ impl Flags {
         kept
     }
 
-    /// Removes I, j and y from a group such as -dy.  Also returns whether its value follows.
+    /// Records and removes I, y and, if `options` has it, j from a group such as -dy.  Returns the
+    /// rest, and whether the next word is the value of the group's last option.
     fn strip_group(&mut self, options: &str, mut group: &[u8]) -> (OsString, bool) {
         let mut kept = Vec::new();
         let mut is_value_next = false;

@@ -82,6 +82,8 @@ fn parse(args: Args, as_json: bool, with_names: bool) -> Outcome<Options> {
     Ok(options)
 }
 
+/// Runs dfsctl health, and returns the exit status of a monitoring plugin.  If raftd does not
+/// answer in time, a watchdog thread reports that as critical and exits.
 pub fn main(args: Args, socket: &Path, as_json: bool, with_names: bool) -> Outcome<ExitCode> {
     let options = parse(args, as_json, with_names)?;
     let name = socket.display().to_string();
@@ -95,6 +97,8 @@ pub fn main(args: Args, socket: &Path, as_json: bool, with_names: bool) -> Outco
     Ok(ExitCode::from(health.print(options)))
 }
 
+/// Asks raftd for the problems of the cluster.  A dfsd that is not running is a critical problem;
+/// any other failure gives the status "unknown".
 fn query(socket: &Path) -> Health {
     use io::ErrorKind::{ConnectionRefused, NotFound};
     let name = socket.display();
@@ -122,6 +126,8 @@ fn query(socket: &Path) -> Health {
 }
 
 impl Health {
+    /// Summarizes raftd's reply.  The exit status is 2 with a critical problem, 1 with only
+    /// warnings, and otherwise 0.
     fn new(records: Records) -> Health {
         let nodes = &records.nodes;
         let problems = &records.problems;
@@ -173,7 +179,7 @@ impl Health {
         }
     }
 
-    /// Returns the exit status.
+    /// Prints the report, and returns the exit status, which is `UNKNOWN` if writing fails.
     fn print(&self, options: Options) -> u8 {
         let status = STATUS[usize::from(self.code)];
         let text = if options.as_json {
@@ -230,6 +236,7 @@ fn performance_data(records: &Records) -> String {
     text + "\n"
 }
 
+/// Formats one problem as `severity: node: text: remedy`.
 fn line(p: &CtlProblem, names: Option<&NodeNames>) -> String {
     let subject = match p.node {
         None => "cluster".into(),

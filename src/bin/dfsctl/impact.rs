@@ -64,7 +64,8 @@ struct Member {
 }
 
 impl Node<'_> {
-    /// None if there is no answer, or one that may be outdated.
+    /// Sends a Show request and returns its records.  Returns None if there is no answer, or if it
+    /// has a warning and so may be outdated.
     fn show(&self, req: CtlReq) -> Option<Records> {
         let mut connection = client::connect(self.0).ok()?;
         match client::request_within(&mut connection, &req, LIMIT)? {
@@ -77,7 +78,8 @@ impl Node<'_> {
         self.show(CtlReq::ShowMounts).unwrap_or_default().mounts
     }
 
-    /// None if there certainly is no such member.
+    /// Describes the member `id` for a notice, as far as raftd answers.  Returns None only if there
+    /// certainly is no such member.
     fn member(&self, id: NodeId) -> Option<Member> {
         let find = |peers: &[CtlPeer]| peers.iter().find(|peer| peer.id == id).cloned();
         let Records {
@@ -114,6 +116,7 @@ impl Node<'_> {
         })
     }
 
+    /// The notice that the user confirms for dfsctl replace; None if there is no such member.
     fn replace(&self, id: NodeId) -> Option<String> {
         let name = self.member(id)?.name;
         Some(format!(
@@ -122,6 +125,8 @@ impl Node<'_> {
         ))
     }
 
+    /// The notice that the user confirms for dfsctl leave, with the open files and remaining
+    /// voters.
     fn leave(&self) -> String {
         let Records { peers, names, .. } = self.show(CtlReq::ShowPeers).unwrap_or_default();
         let own = peers.iter().find(|peer| peer.state == PeerState::ThisNode);
@@ -137,6 +142,7 @@ impl Node<'_> {
         )
     }
 
+    /// The notice that the user confirms for dfsctl demote; None if the node has no vote to lose.
     fn demote(&self, id: NodeId) -> Option<String> {
         let member = self.member(id)?;
         let role = member.peer.and_then(|peer| peer.member);
@@ -146,6 +152,7 @@ impl Node<'_> {
             .then(|| format!("{name} is to lose its vote{remaining}"))
     }
 
+    /// The notice that the user confirms for dfsctl address; None if nothing would change.
     fn set_address(&self, id: NodeId, addr: SocketAddr) -> Option<String> {
         let Member { name, peer, .. } = self.member(id)?;
         let is_changed = peer.is_none_or(|peer| peer.addr != addr.to_string());
@@ -157,6 +164,8 @@ impl Node<'_> {
         })
     }
 
+    /// The notice that the user confirms for dfsctl stop; None unless stopping would end the quorum
+    /// or detach open files.
     fn stop(&self) -> Option<String> {
         let mut voters = self.show(CtlReq::ShowPeers).unwrap_or_default().peers;
         voters.retain(CtlPeer::is_voter);
@@ -174,6 +183,8 @@ impl Node<'_> {
         (!effects.is_empty()).then(|| format!("dfsd is to stop{effects}"))
     }
 
+    /// The notice that the user confirms for dfsctl quota -d; None if only a directory above `path`
+    /// has a quota.
     fn drop_quota(&self, path: &Path) -> Option<String> {
         let shown = self.show(CtlReq::ShowQuota(Some(path.into())));
         let Some(quota) = shown.and_then(|mut records| records.quotas.pop()) else {
@@ -196,6 +207,8 @@ impl Node<'_> {
         ))
     }
 
+    /// The notice that the user confirms for dfsctl snapshot release; None if no schedule would
+    /// drop the snapshot once its hold ends.
     fn release(&self, name: &str) -> Option<String> {
         let Some(records) = self.show(CtlReq::ShowSnapshots) else {
             return Some(format!(
@@ -208,6 +221,8 @@ impl Node<'_> {
         Some(format!("{notice}: only the hold keeps it"))
     }
 
+    /// The notice that the user confirms for dfsctl snapshot every; None if the new schedule drops
+    /// no snapshot.
     fn set_schedule(&self, &Schedule { period, keep }: &Schedule) -> Option<String> {
         // Ending a schedule leaves its snapshots.
         if keep == 0 {
@@ -225,7 +240,8 @@ impl Node<'_> {
     }
 }
 
-/// Fails for a node that is up.  Leaving that to raftd would remove it unasked if it just went down.
+/// The notice that the user confirms before `member` is removed.  Fails for a node that is up: if
+/// that were left to raftd, a node that has just gone down would be removed unconfirmed.
 fn removal(member: Member) -> Outcome<String> {
     let name = member.name;
     let remaining = member.remaining;
@@ -239,6 +255,7 @@ fn removal(member: Member) -> Outcome<String> {
     }
 }
 
+/// The end of a notice, such as "; 2 voters would remain".  It is empty if the peers are unknown.
 fn remaining_voters(peers: &[CtlPeer], without: NodeId) -> String {
     let voters = peers.iter().filter(|p| p.id != without && p.is_voter());
     if peers.is_empty() {

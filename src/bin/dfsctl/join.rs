@@ -71,7 +71,8 @@ pub fn wait(socket: &Path) -> ExitCode {
     }
 }
 
-/// Exits if the node's disk keeps it from catching up.  `since` is when the stall began.
+/// Exits if the node's disk keeps it from catching up.  It keeps in `since` when the stall began.
+/// `votes` says that the node is a voter, which is not advised to stop.
 fn exit_if_stalled(summary: &CtlSummary, votes: bool, since: &mut Option<Instant>) {
     let node = summary.node;
     let alarm = summary.alarm.as_deref().unwrap_or_default();
@@ -112,6 +113,7 @@ fn is_member(records: &Records) -> bool {
     is_current && own_entry(records).is_some_and(has_role)
 }
 
+/// Whether this node is already a voter.
 fn votes(records: &Records) -> bool {
     let role = own_entry(records).map(|own| own.role);
     matches!(role, Some(Role::Leader | Role::Follower | Role::Candidate))

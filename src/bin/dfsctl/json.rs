@@ -133,7 +133,8 @@ fn peers(o: &mut Object, records: &Records) {
     });
 }
 
-/// For the replies that have arrays of node IDs.
+/// Adds the names of all nodes, if any are known.  This is for replies that have arrays of node
+/// IDs, where a name cannot stand beside its ID.
 fn all_names(o: &mut Object, names: &NodeNames) {
     if !names.0.is_empty() {
         o.list("names", &names.0, name_record);
@@ -337,6 +338,7 @@ fn log(o: &mut Object, l: &CtlLog) {
     o.plain("unasked", l.unasked);
 }
 
+/// The role as a JSON string; None, which is printed as null, if it is unknown.
 fn role(role: Role) -> Option<String> {
     (role != Role::Unknown).then(|| quoted(&role))
 }
@@ -372,6 +374,7 @@ impl Object {
     }
 }
 
+/// Returns a JSON object with the members that `add_fields` adds.
 pub fn object(add_fields: impl FnOnce(&mut Object)) -> String {
     let mut object = Object(Vec::new());
     add_fields(&mut object);
@@ -383,6 +386,7 @@ pub fn array<T>(items: &[T], to_json: impl Fn(&T) -> String) -> String {
     format!("[{}]", items.join(","))
 }
 
+/// Formats `text` as a JSON string.
 pub fn quoted(text: &impl Display) -> String {
     let mut out = String::from("\"");
     for c in text.to_string().chars() {

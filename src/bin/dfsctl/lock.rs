@@ -78,6 +78,7 @@ pub fn main(args: Option<Args>, socket: &Path) -> ExitCode {
     }))
 }
 
+/// Parses `[-w seconds] path command ...`.  Returns None after a usage error.
 fn parse(args: Args) -> Option<Lock> {
     let mut wait = None;
     for (_, seconds) in args.options {
@@ -109,7 +110,8 @@ fn target(typed: PathBuf, resolved: Option<PathBuf>, mounts: &[CtlMount]) -> Pat
 }
 
 impl Lock {
-    /// Acquires the lock and runs the command.  Returns the exit code, in each process.
+    /// Acquires the lock and runs the command.  It forks the guard, the process that holds the
+    /// lock, and so returns in more than one process, each time with that process's exit code.
     fn run(&self, socket: &Path) -> Result<u8, Failure> {
         let name = self.path.display().to_string();
         let socket_name = socket.display();

@@ -249,6 +249,7 @@ fn help(topic: &[OsString]) -> ExitCode {
     ))
 }
 
+/// Prints the records of a reply, as JSON or as tables.
 fn show(report: Report, records: &Records, as_json: bool, with_names: bool) {
     print(&match report {
         Report::Cluster if as_json => cluster::json(records),

@@ -246,6 +246,7 @@ pub fn label(id: NodeId, names: Option<&NodeNames>) -> String {
     format!("{id}{}", name_suffix(id, names))
 }
 
+/// Such as " (web3)", to follow a node ID.  It is empty if the node's name is not in `names`.
 fn name_suffix(id: NodeId, names: Option<&NodeNames>) -> String {
     let name = names.and_then(|names| names.get(id));
     name.map_or(String::new(), |name| format!(" ({})", visible(name)))
@@ -269,6 +270,7 @@ const NAMES: &[Column<NodeName>] = &[
     }),
 ];
 
+/// The columns of the table of members.  A star marks the leader.
 fn peer_columns(address_width: usize) -> [Column<CtlPeer>; 8] {
     [
         ("  Node", Left(6), |p| match p.role {
@@ -348,6 +350,7 @@ fn snapshots(records: &Records) -> String {
     table(columns, &records.snapshots) + &total + &schedules
 }
 
+/// Formats a snapshot schedule in the words of the command that sets it, without a default grace.
 fn schedule(s: &CtlSchedule) -> String {
     let grace = match s.grace {
         Grace::DEFAULT => String::new(),
@@ -473,6 +476,7 @@ fn tokens(tokens: &[CtlToken], names: Option<&NodeNames>) -> String {
     }
 }
 
+/// Formats a line for each past use of dfsctl recover, with the nodes that it has left out.
 fn recoveries(recoveries: &[CtlRecovery]) -> String {
     let now = UNIX_EPOCH.elapsed().map_or(0, |now| now.as_secs());
     let line = |r: &CtlRecovery| {
@@ -535,6 +539,7 @@ fn verify(records: &Records, with_names: bool) -> String {
     out + &format!("{}: {differing}{incomplete}\n", compared(v))
 }
 
+/// Says how much dfsctl verify has compared, for its progress line and its last line.
 pub fn compared(v: &CtlVerified) -> String {
     let nodes = nodes(&v.nodes);
     let records = v.records;

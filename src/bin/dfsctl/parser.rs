@@ -48,7 +48,8 @@ impl Command {
             .then_some(name)
     }
 
-    /// The request that the arguments make, if any, with the ID `node` in place of `node_name`.
+    /// Builds the control request for the arguments, with the ID `node` in place of a node's name.
+    /// Returns None for a command that is not a single request.
     pub fn request(&self, node: u64) -> Outcome<Option<CtlReq>> {
         let mut words = self.words.clone();
         if let (Some(_), Some(word)) = (self.node_name(), words.first_mut()) {

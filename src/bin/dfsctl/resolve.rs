@@ -43,6 +43,7 @@ fn describe(id: NodeId, peers: &[CtlPeer]) -> String {
     }
 }
 
+/// Sends a Show request and returns its records.  Exits on any failure.
 fn show(req: &CtlReq, socket: &Path) -> Records {
     let _watchdog = Watchdog::for_request(req, socket);
     let path = socket.display();

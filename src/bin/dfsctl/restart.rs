@@ -37,6 +37,8 @@ const CATCH_UP_LIMIT: Duration = Duration::from_secs(30);
 /// dfsd removes its socket when it stops.  A restart replaces it in much less than this time.
 const MISSING_LIMIT: Duration = Duration::from_secs(5);
 
+/// Runs dfsctl restart: sends the request, waits until the new dfsd answers, and then waits up to
+/// `CATCH_UP_LIMIT` for its mounts.
 pub fn main(socket: &Path) -> ExitCode {
     let watchdog = answer_limit(socket);
     let mut connection = request(socket);
@@ -65,6 +67,7 @@ pub fn main(socket: &Path) -> ExitCode {
     crate::succeed("ok")
 }
 
+/// Starts a timer that ends dfsctl with an error after `ANSWER_LIMIT`, unless it is dropped.
 fn answer_limit(socket: &Path) -> Watchdog {
     let name = socket.display().to_string();
     let seconds = ANSWER_LIMIT.as_secs();
@@ -72,7 +75,8 @@ fn answer_limit(socket: &Path) -> Watchdog {
     Watchdog::start(ANSWER_LIMIT, expire)
 }
 
-/// Returns the connection on which dfsd has accepted the request, or exits.
+/// Asks dfsd to restart, a second time in raftd's protocol version if that differs.  Returns the
+/// connection on which dfsd has accepted the request, or exits.
 fn request(socket: &Path) -> Connection {
     let name = socket.display();
     let send = |version| {
@@ -105,7 +109,8 @@ fn request(socket: &Path) -> Connection {
     }
 }
 
-/// Returns None between two raftd processes.  Exits if dfsd has stopped.
+/// Connects to the control socket, and waits up to `MISSING_LIMIT` if it does not exist.  Returns
+/// None between two raftd processes.  Exits if dfsd has stopped.
 fn reconnect(socket: &Path) -> Option<Connection> {
     let since = Instant::now();
     while since.elapsed() < MISSING_LIMIT {
@@ -117,7 +122,8 @@ fn reconnect(socket: &Path) -> Option<Connection> {
     fatalx!("restart: dfsd has stopped: see the log")
 }
 
-/// Whether no mount is starting; None if the restart is not complete.  Exits if it has failed.
+/// Asks dfsd for the result of the restart, and returns whether no mount is still starting.
+/// Returns None if the restart is not complete.  Exits if it has failed.
 fn is_caught_up(socket: &Path) -> Option<bool> {
     let mut connection = reconnect(socket)?;
     crate::audit::claim_login(&mut connection);

@@ -76,6 +76,8 @@ fn number(word: &str, range: RangeInclusive<u8>) -> Outcome<u8> {
     number.ok_or_else(|| Failure::Error(format!("{word}: not a number from {min} to {max}")))
 }
 
+/// Runs dfsctl top.  With -j or without a terminal it reports once.  Otherwise a thread redraws the
+/// screen until the user quits.
 pub fn main(query: Query, socket: &Path, as_json: bool) -> ExitCode {
     let records = ask(query, socket).unwrap_or_else(|e| fatalx!("top: {e}"));
     if as_json {
@@ -119,7 +121,8 @@ fn wait_for_quit() -> io::Result<()> {
     }
 }
 
-/// Runs until the process ends, also across a restart of dfsd.
+/// Measures the load and redraws the screen until the process ends.  An error is shown in place of
+/// the tables, so that this continues across a restart of dfsd.
 fn refresh(query: Query, socket: &Path) -> ! {
     loop {
         let began = Instant::now();
@@ -142,6 +145,7 @@ fn draw(query: Query, records: &Records) {
     print(&format!("{CLEAR_SCREEN}{screen}{q}Ctrl-C quits."));
 }
 
+/// Has raftd measure the load of the cluster, which takes the seconds of `query`.
 fn ask(query: Query, socket: &Path) -> Result<Box<Records>, String> {
     let name = socket.display();
     let limit = query.length() + ANSWER_TIMEOUT;

@@ -31,7 +31,8 @@ use std::io::Read;
 /// Writes that may be sent before raftd has accepted them.  It delays that to slow a writer down.
 const UNACCEPTED_MAX: usize = 2;
 
-/// Returns the versions of the files that were put, in the order of the steps.
+/// Uploads the files of `plan` and commits all its steps in one transaction.  Returns the versions
+/// of the files that were put, in the order of the steps.
 pub fn commit(session: &mut Session, plan: &Plan) -> Outcome<Vec<Version>> {
     let mut transaction = translate(session, plan)?;
     let mut upload = Upload {
@@ -150,7 +151,8 @@ impl<'a> Upload<'a> {
     }
 
     /// Copies `source` to the staged file, and advances `staged` to the version that it will have.
-    /// Before the first large file, `untested` is tried, to save an upload that is of no use.
+    /// Before the first large file, it tests the conditions in `untested` and empties that list, to
+    /// save an upload for a transaction that would fail.
     fn fill(
         &mut self,
         item: &'a Item<Action>,
@@ -209,6 +211,8 @@ impl<'a> Upload<'a> {
         Ok(())
     }
 
+    /// Sends one write of the step `item`, without waiting for its result.  It first waits while
+    /// raftd has not accepted enough of the earlier writes, and fails if one of those has failed.
     fn write(&mut self, item: &'a Item<Action>, op: FsOp, data: Vec<u8>) -> Outcome {
         while self.unaccepted.len() >= UNACCEPTED_MAX {
             self.receive()?;
@@ -258,6 +262,8 @@ impl<'a> Upload<'a> {
         Err(self.failed.take().unwrap_or(failure))
     }
 
+    /// Turns raftd's reason for aborting the transaction into a message about the user's step or
+    /// condition.  Returns None if the plan has none with that number.
     fn explain(&self, abort: Abort) -> Option<Failure> {
         Some(match abort {
             Abort::Step { number, error } => {
@@ -300,6 +306,8 @@ fn not_created(failure: Failure, item: &Item<Action>) -> Failure {
     }
 }
 
+/// Turns an error from raftd into a failure.  `Stale` means that a staged file, the nameless file
+/// that receives an upload, is gone or lacks a write.
 fn refused(error: FsError) -> Failure {
     match error {
         FsError::Stale => Failure::error("the upload was interrupted: try again"),

@@ -26,6 +26,8 @@ use std::io::{self, IsTerminal, Write};
 
 const CHANGED: &str = "written to through a mount during the read: try again";
 
+/// Copies the file at `path` to stdout, and returns its version.  Fails if the file was written to
+/// during the copy, because the output could then mix two versions.
 pub fn get(session: &mut Session, path: &UserPath) -> Outcome<Version> {
     let attr = open(session, path).map_err(|failure| failure.at(path))?;
     let at_stdout = |e| Failure::error(e).at("stdout");

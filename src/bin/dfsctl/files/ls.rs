@@ -38,6 +38,8 @@ pub enum Format {
 /// A name as it is printed, with its attributes.
 type Entry = (String, Attr);
 
+/// Prints the entries of the directory `path`, and with `recurses` everything below it.  Any other
+/// file is printed by itself.  A reader that closes stdout early is no error.
 pub fn ls(session: &mut Session, path: &UserPath, format: Format, recurses: bool) -> Outcome {
     let top = session.locate(path).and_then(|top| session.stat(&top));
     let top = top.map_err(|failure| failure.at(path))?;
@@ -120,6 +122,7 @@ fn entries(session: &mut Session, ino: InodeNo, prefix: &str) -> Outcome<Vec<Ent
     Ok(all)
 }
 
+/// Formats one entry.  The long and JSON formats ask raftd for the target of a symbolic link.
 fn line(session: &mut Session, format: Format, name: &str, attr: &Attr) -> Outcome<String> {
     if format == Format::Names {
         return Ok(format!("{name}\n"));

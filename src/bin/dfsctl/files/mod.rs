@@ -56,6 +56,7 @@ fn attach(socket: &Path, promises: &str) -> Outcome<Session> {
     Ok(session)
 }
 
+/// Runs dfsctl get, which copies a file to stdout.  Its only option, -v, prints the file version.
 pub fn get(args: Args, socket: &Path, _as_json: bool) -> Outcome {
     let [path] = args.operands.as_slice() else {
         return Err(Failure::Usage);
@@ -82,6 +83,8 @@ pub fn ls(args: Args, socket: &Path, as_json: bool) -> Outcome {
     ls::ls(&mut attach(socket, "stdio")?, &path, format, args.has('R'))
 }
 
+/// Runs dfsctl put, which atomically creates or replaces a file.  With -c the file must have the
+/// given version, and with -x it must not exist.
 pub fn put(args: Args, socket: &Path, _as_json: bool) -> Outcome {
     let (path, source) = match args.operands.as_slice() {
         [path] => (path, Source::Stdin),
@@ -118,6 +121,7 @@ pub fn put(args: Args, socket: &Path, _as_json: bool) -> Outcome {
     Ok(())
 }
 
+/// Runs dfsctl rm.  With its only option, -c, the file must have the given version.
 pub fn rm(args: Args, socket: &Path, _as_json: bool) -> Outcome {
     let (path, expect) = match (args.operands.as_slice(), args.options.as_slice()) {
         ([path], []) => (path, None),
@@ -130,6 +134,7 @@ pub fn rm(args: Args, socket: &Path, _as_json: bool) -> Outcome {
     commit::commit(&mut attach(socket, "stdio")?, &plan).map(drop)
 }
 
+/// Runs dfsctl txn, which commits a script from a file or stdin as one transaction.
 pub fn txn(args: Args, socket: &Path, _as_json: bool) -> Outcome {
     let source = match args.operands.as_slice() {
         [] => Source::Stdin,

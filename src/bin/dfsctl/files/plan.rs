@@ -168,6 +168,7 @@ impl fmt::Display for UserPath {
     }
 }
 
+/// The mode and owner for a step that gives neither: only this process's umask is set.
 pub fn default_access() -> Access {
     Access {
         umask: privilege::umask(),
@@ -201,6 +202,8 @@ pub fn owner(text: &str) -> Outcome<(Option<u32>, Option<u32>)> {
     })
 }
 
+/// Returns `name` as a number, or else the ID that `find` looks up for it.  `kind` is "user" or
+/// "group", for the error message.
 fn id(kind: &str, name: &str, find: fn(&str) -> io::Result<Option<u32>>) -> Outcome<u32> {
     let found = match name.parse() {
         // chown(2) takes the largest number to mean "unchanged", so no file can have it.

@@ -47,7 +47,8 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// `whole` is the data of the file, if the caller has it.
+    /// Creates a reader that skips the holes of a sparse file, and asks raftd where those are.
+    /// `whole` is the data of the file if the caller already has it, which saves reading it again.
     pub fn new(session: &mut Session, attr: &Attr, whole: Option<Vec<u8>>) -> Outcome<Reader> {
         if whole.as_ref().is_some_and(|d| d.len() as u64 != attr.size) {
             return Err(unexpected_reply());
@@ -125,6 +126,7 @@ impl Reader {
         Ok(())
     }
 
+    /// Queues a read of the bytes `part`, and returns the request's ID together with `part`.
     fn request(&self, session: &mut Session, part: Range<u64>) -> Outcome<(ReqId, Range<u64>)> {
         let ino = self.ino;
         let offset = part.start;

@@ -97,6 +97,7 @@ impl Progress {
         }
     }
 
+    /// Shows that `bytes` have been transferred in all, at most once per `PROGRESS_INTERVAL`.
     pub fn update(&mut self, bytes: u64) {
         if self.shown.unwrap_or(self.started).elapsed() < PROGRESS_INTERVAL {
             return;

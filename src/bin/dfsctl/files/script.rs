@@ -45,6 +45,7 @@ const SYNTAX: &[&str] = &[
     "commit",
 ];
 
+/// Reads and parses a script of dfsctl txn.  A leading byte order mark is ignored.
 pub fn read(source: &Source) -> Outcome<Plan> {
     let mut bytes = Vec::new();
     let mut input = source.open()?.take(SCRIPT_MAX as u64 + 1);
@@ -56,6 +57,8 @@ pub fn read(source: &Source) -> Outcome<Plan> {
     parse(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes))
 }
 
+/// Parses a script of dfsctl txn.  Its last statement must be `commit`, which shows that the script
+/// was not cut off.
 pub fn parse(script: &[u8]) -> Outcome<Plan> {
     let mut plan = Plan::default();
     let mut is_complete = false;
@@ -86,6 +89,7 @@ pub fn parse(script: &[u8]) -> Outcome<Plan> {
     }
 }
 
+/// Parses the `words` of one script line, and adds them to `plan` as a condition or a step.
 fn add_statement(plan: &mut Plan, line: usize, words: &[&str]) -> Outcome {
     if plan.conditions.len() + plan.steps.len() == ITEMS_MAX {
         return Err(Failure::error(format!("more than {ITEMS_MAX} statements")));
@@ -139,6 +143,7 @@ fn access(options: &[&str]) -> Outcome<Option<Access>> {
     Ok(Some(access))
 }
 
+/// The error for a malformed statement: the syntax of its keyword, or else the valid keywords.
 fn syntax_error(words: &[&str]) -> Failure {
     let first = words.first().copied().unwrap_or_default();
     let matches = |syntax: &&&str| syntax.split(' ').next() == Some(first);
@@ -148,6 +153,7 @@ fn syntax_error(words: &[&str]) -> Failure {
     })
 }
 
+/// Splits a line into words at blanks, removes their quotes, and drops a comment.
 fn words(line: &[u8]) -> Outcome<Vec<String>> {
     if line.contains(&b'\r') {
         return Err(Failure::error("carriage return within the line"));

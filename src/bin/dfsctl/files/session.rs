@@ -83,6 +83,8 @@ pub fn unexpected_reply() -> Failure {
 }
 
 impl Session {
+    /// Opens a file session: creates a socket pair, and passes one end to raftd over the control
+    /// socket at `socket`.
     pub fn open(socket: &Path) -> Outcome<Session> {
         let (ours, theirs) = socketpair().map_err(|e| Failure::error(e).at("socketpair"))?;
         for end in [&ours, &theirs] {
@@ -117,8 +119,9 @@ impl Session {
         self.timeout = timeout;
     }
 
-    /// Like `tree_path`, but fails if the mount does not show the directory at its configured
-    /// path.  Following the mount would be wrong in a snapshot from before the rename.
+    /// Translates `path` like `tree_path`, but fails if it leads through a mount whose directory
+    /// has been renamed away from its configured path.  Following the mount would be wrong in a
+    /// snapshot from before the rename.  A mount that has passed is not checked again.
     pub fn locate(&mut self, path: &UserPath) -> Outcome<TreePath> {
         let is_above = |mount: &&CtlMount| path.as_path().starts_with(&mount.point);
         if let Some(mount) = self.mounts.iter().find(is_above).cloned() {
@@ -128,6 +131,9 @@ impl Session {
         Ok(self.tree_path(path))
     }
 
+    /// Fails if the directory that `mount` shows has been renamed, so that the configured subtree
+    /// no longer names it.  A path through the mount point would then be translated to the wrong
+    /// file.
     fn check_root(&mut self, mount: &CtlMount) -> Outcome {
         let point = &mount.point;
         let subtree = &mount.subtree;
@@ -184,6 +190,7 @@ impl Session {
         Ok(id)
     }
 
+    /// Writes all queued requests.  Fails if raftd accepts no bytes for the session's timeout.
     fn flush(&mut self) -> Outcome {
         while !self.writer.write().map_err(write_error)? {
             let ready = poll::wait(self.reader.as_fd(), PollFlags::POLLOUT, Some(self.timeout));
@@ -260,6 +267,7 @@ impl Session {
         }
     }
 
+    /// Resolves `names` from the root in one request.  It stops at the first symbolic link.
     fn walk<'n>(&mut self, names: impl Iterator<Item = &'n [u8]>) -> Outcome<Attr> {
         let dir = InodeNo::ROOT;
         let names = names.map(Vec::from).collect();
@@ -294,6 +302,7 @@ fn attach(control: &Path, socket: OwnedFd) -> Outcome<(Vec<CtlMount>, Roots)> {
     }
 }
 
+/// Waits for the next message.  Fails if raftd closes the socket or is silent for `timeout`.
 fn receive<M: Message>(reader: &mut ImsgReader<M>, timeout: Duration) -> Outcome<Imsg<M>> {
     loop {
         if let Some(imsg) = reader.get().map_err(Failure::error)? {

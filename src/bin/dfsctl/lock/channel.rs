@@ -45,7 +45,7 @@ impl Rest {
     }
 }
 
-/// Returns None if the other side has closed the socket.
+/// Reads exactly `N` bytes.  Returns None if the other side has closed the socket.
 pub fn receive<const N: usize>(mut socket: &UnixStream) -> Option<[u8; N]> {
     let mut bytes = [0; N];
     socket.read_exact(&mut bytes).ok().map(|()| bytes)
@@ -56,6 +56,8 @@ pub fn receive<const N: usize>(mut socket: &UnixStream) -> Option<[u8; N]> {
 pub struct Processes(pub Pid);
 
 impl Processes {
+    /// Names the command's whole process group if it has its own, and otherwise only its first
+    /// process.
     pub fn new(command: Pid, has_own_group: bool) -> Processes {
         if has_own_group {
             Processes(Pid::from_raw(-command.as_raw()))

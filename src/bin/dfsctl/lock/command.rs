@@ -90,6 +90,9 @@ impl Runner {
         }
     }
 
+    /// Waits for the command, takes the terminal back, and tells the guard what to do with the
+    /// remaining processes.  Returns the exit code as a shell would: 128 plus the number of a
+    /// signal.
     fn wait_for_command(&mut self, pid: Pid, signals: &mut Signals) -> Result<u8, Failure> {
         let status = self.supervise(pid, signals);
         if let Some(terminal) = self.group.terminal() {
@@ -120,7 +123,8 @@ impl Runner {
         Err(fail(EX_OSERR, name.display())(error))
     }
 
-    /// Waits for the end of the command's first process, `pid`.
+    /// Waits for the end of the command's first process, `pid`.  Meanwhile it forwards signals and
+    /// does job control.  It kills the command if the guard, which holds the lock, has ended.
     fn supervise(&mut self, pid: Pid, signals: &mut Signals) -> io::Result<ExitStatus> {
         let processes = Processes::new(pid, self.group.is_own());
         loop {
@@ -149,7 +153,8 @@ impl Runner {
         }
     }
 
-    /// Also continues a stopped guard, which could not end the command in time.
+    /// Whether the guard process has exited, without blocking.  It also continues a stopped guard,
+    /// which could not end the command in time.
     fn has_guard_ended(&mut self) -> io::Result<bool> {
         if self.guard_status.is_none() {
             match job::try_wait(self.guard)? {
@@ -162,7 +167,9 @@ impl Runner {
         Ok(self.guard_status.is_some())
     }
 
-    /// A shell that a signal ends does not wait for its children, which still do the command's work.
+    /// Decides what happens to the processes that the command has left behind.  They must end if a
+    /// signal has ended the command: a shell then does not wait for its children, which still do
+    /// the command's work.
     fn rest(&self, status: ExitStatus) -> Rest {
         match self.signalled {
             _ if !self.group.is_own() => Rest::Leave,

@@ -131,7 +131,9 @@ impl Guard {
         result.map(|()| if guard.is_lost { EX_SOFTWARE } else { 0 })
     }
 
-    /// Returns once the command has ended, or can no longer start.
+    /// Waits for the lock, lets the command start, and terminates it if the lock is lost or dfsctl
+    /// dies.  `sentinel` is the shell that kills the command if this process dies.  Returns once
+    /// the command has ended, or can no longer start.
     fn hold(&mut self, wait: Option<Duration>, sentinel: &Child) -> Result<(), Failure> {
         let Some(fence) = self.wait_for_grant(wait)? else {
             return Ok(());
@@ -157,7 +159,8 @@ impl Guard {
         Ok(())
     }
 
-    /// Returns the fencing token; None if dfsctl is gone.
+    /// Waits for the lock within the -w limit `wait`, and returns its fencing token.  Returns None
+    /// if dfsctl is gone.
     fn wait_for_grant(&mut self, wait: Option<Duration>) -> Result<Option<u64>, Failure> {
         let (limit, error) = match wait {
             Some(Duration::ZERO) => (REPLY_TIMEOUT, FsError::NoQuorum),
@@ -188,7 +191,8 @@ impl Guard {
         }
     }
 
-    /// Waits up to `limit` for one event, and returns it if it is from dfsctl.  Notices a loss.
+    /// Waits up to `limit` for one event, and returns it if it is from dfsctl.  It also records a
+    /// renewal of the lock, and marks the lock as lost if raftd says so or its deadline has passed.
     fn next(&mut self, limit: Duration) -> Option<Event> {
         let event = self.events.recv_timeout(limit).ok();
         match event {
@@ -202,6 +206,7 @@ impl Guard {
         event.filter(|event| !matches!(event, Event::Link(_)))
     }
 
+    /// Marks the lock as lost, and says so once.  A thread prints that, because stderr may block.
     fn lose(&mut self) {
         if !std::mem::replace(&mut self.is_lost, true) {
             let name = self.name.clone();
@@ -259,6 +264,8 @@ fn read_dfsctl(socket: &UnixStream, events: &Sender<Event>) {
     }
 }
 
+/// Starts the shell that kills the command if the guard dies, which closes the shell's input.  It
+/// has its own process group.
 fn start_sentinel() -> io::Result<Child> {
     Command::new("/bin/sh")
         .args(["-c", SENTINEL])

@@ -109,6 +109,7 @@ impl Link {
         report(LinkEvent::Released);
     }
 
+    /// Waits for the lock, and requests it again if it is lost before the command could start.
     /// Returns the fencing token, the inode, and a deadline that leaves time to run the command.
     fn acquire(&mut self, request: &LockAction) -> Result<(u64, InodeNo, Deadline), CtlResult> {
         loop {
@@ -128,7 +129,8 @@ impl Link {
         }
     }
 
-    /// Returns the fencing token and the inode; None if the request is lost with the node's lease.
+    /// Sends `request` until raftd grants or refuses the lock.  Returns the fencing token and the
+    /// inode; None if the request is lost with the node's lease.
     fn wait_for_grant(
         &mut self,
         request: &LockAction,
@@ -148,7 +150,8 @@ impl Link {
         }
     }
 
-    /// Returns the new deadline; None if the lock is lost.
+    /// Asks raftd how long the lock is still certain to last, and returns that as the new deadline.
+    /// Returns None if the lock is lost.
     fn renew(&mut self, ino: InodeNo) -> Option<Deadline> {
         loop {
             match self.call(&LockAction::Renew { ino }) {
@@ -167,7 +170,9 @@ impl Link {
         }
     }
 
-    /// Returns the reply, and a time before the request was sent.
+    /// Sends `action` until raftd replies, reconnecting after each failure, if necessary in raftd's
+    /// protocol version.  Also returns a time before the request was sent, from which a lease is
+    /// counted.
     fn call(&mut self, action: &LockAction) -> (CtlRep, Duration) {
         let mut failures = 0u32;
         loop {
@@ -195,6 +200,7 @@ impl Link {
         }
     }
 
+    /// Sends one request and waits for its reply.  It connects first if there is no connection.
     fn exchange(&mut self, action: LockAction) -> Result<CtlRep, ImsgError> {
         let connection = match &mut self.connection {
             Some(connection) => connection,

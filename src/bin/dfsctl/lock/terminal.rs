@@ -34,6 +34,9 @@ pub enum Group {
 }
 
 impl Group {
+    /// Chooses the command's process group.  At a controlling terminal the command gets its own
+    /// only if dfsctl is the whole job: a calling script or the rest of a pipeline needs the
+    /// terminal too.
     pub fn choose() -> io::Result<Group> {
         let stdin = io::stdin();
         let stdout = io::stdout();
@@ -53,6 +56,7 @@ impl Group {
         Ok(Group::Own)
     }
 
+    /// Whether the command has a process group of its own.
     pub fn is_own(&self) -> bool {
         !matches!(self, Group::Shared)
     }
@@ -77,6 +81,7 @@ impl Terminal {
             .filter(|_| self.is_with(own_group()))
     }
 
+    /// Whether `group` is the terminal's foreground process group.
     fn is_with(&self, group: Pid) -> bool {
         foreground(&self.0) == Some(group)
     }
@@ -88,6 +93,8 @@ impl Terminal {
         }
     }
 
+    /// Takes the terminal back for dfsctl if `command` has it.  An error is ignored, because after
+    /// a hangup there is nothing to take.
     pub fn take_from(&self, command: Pid) {
         if self.is_with(command) {
             let _ = set_foreground(&self.0, own_group());

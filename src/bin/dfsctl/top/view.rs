@@ -62,6 +62,7 @@ fn mean_seconds(load: &Load) -> f64 {
     load.time.as_secs_f64() / load.operations.max(1) as f64
 }
 
+/// Formats the cells under the headings `FIGURES`: three rates, and the mean and longest latency.
 fn figures(query: Query, load: &Load) -> [String; 5] {
     let rate = |sum: u64| sum.div_ceil(query.seconds.into());
     let millis = |seconds: f64| {
@@ -82,6 +83,7 @@ fn user(uid: Option<u32>) -> String {
     uid.map_or("-".into(), |uid| visible(&name(uid)))
 }
 
+/// Formats the last cell of a row: the user, process or file to which its load belongs.
 fn subject(row: &Row) -> String {
     match row.subject {
         Subject::User(uid) => user(uid),
