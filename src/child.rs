@@ -72,6 +72,7 @@ impl Starting {
         self.exec.pid
     }
 
+    /// Blocks until the child has executed its program, and fails if exec(2) has failed.
     pub fn wait(self) -> Result<(), String> {
         self.exec
             .wait()
@@ -87,6 +88,8 @@ pub struct InheritedChild {
 }
 
 impl Fused {
+    /// Asks fused to finish its requests and exit, leaving the mount to a successor.  This also
+    /// reaches a fused of the previous parent, to which `send` delivers nothing.
     pub fn send_hand_over(&mut self) {
         self.send(ParentToFused::HandOver, None);
         // After a failure, the child is killed at the deadline.
@@ -112,6 +115,8 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
         Self::exec("hook", path, Some(crate::hook::FLAG), debug)
     }
 
+    /// Forks and executes `path` with a new channel, without waiting for exec(2).  `program` names
+    /// the child in messages, and `role` is an optional first argument.
     fn exec(
         program: &'static str,
         path: &Path,
@@ -152,7 +157,8 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
         self.inherited.is_some()
     }
 
-    /// Describes this child for the next parent, with a copy of its channel.
+    /// Describes this child for the next parent, with a copy of its channel.  Fails if the channel
+    /// is closed or has unsent bytes.
     pub fn to_inherited(&self) -> Result<InheritedChild, String> {
         let chan = self.chan.as_ref().filter(|chan| chan.queued_bytes() == 0);
         let chan = chan.ok_or_else(|| format!("{} does not respond", self.program))?;
@@ -161,11 +167,13 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
         Ok(InheritedChild { pid, channel })
     }
 
+    /// Blocks until the child has executed its program.  Only the first call can report a failure.
     pub fn await_exec(&mut self) -> Result<(), String> {
         self.exec.take().map_or(Ok(()), Starting::wait)
     }
 
-    /// Waits for `proc::child_confined`, if necessary.  Kills a child that is late.
+    /// Where a mount can block path lookups (OpenBSD), sends the queued messages and waits until
+    /// the child reports that it is in its chroot (`proc::child_confined`).  Kills a late child.
     pub fn await_confinement(&mut self) -> Result<(), String> {
         while let Some(chan) = self.chan.as_ref().filter(|chan| chan.queued_bytes() > 0) {
             if !blocks_lookups() || !wait_for_child(chan.as_fd(), PollFlags::POLLOUT) {
@@ -247,12 +255,13 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
     }
 }
 
+/// Waits up to `START_LIMIT` for `events` on `socket`.  Returns false on a timeout or an error.
 fn wait_for_child(socket: BorrowedFd<'_>, events: PollFlags) -> bool {
     poll::wait(socket, events, Some(START_LIMIT)).unwrap_or(false)
 }
 
-/// Where a mount can block lookups, waits until a new child has made its last one.  The child then
-/// writes to `socket`, or has exited.  False if it is late.
+/// Where a mount can block path lookups (OpenBSD), waits until a new child has made its last
+/// lookup, which it shows by writing to `socket` or by exiting.  Returns false if it is late.
 pub fn is_confined(socket: BorrowedFd<'_>) -> bool {
     !blocks_lookups() || wait_for_child(socket, PollFlags::POLLIN)
 }

@@ -101,6 +101,7 @@ fn serve(source: &Source) -> io::Result<()> {
     // first because pledge(2) forbids opening /dev/null for writing.
     for _ in 1..=2 {
         let null = File::options().read(true).write(true).open("/dev/null")?;
+        // This leaks the descriptor on purpose.
         let _ = null.into_raw_fd();
     }
     become_user(user("nobody")?.ok_or(io::ErrorKind::NotFound)?)?;
@@ -174,6 +175,7 @@ fn run_command(command: &str) -> io::Result<Vec<u8>> {
         }
     };
     let result = finish();
+    // `true` means that the output has ended.
     if !matches!(result, Ok((_, true))) {
         let group = Pid::from_raw(-(child.id() as i32));
         let _ = proc::kill(group, Signal::SIGKILL);
@@ -186,6 +188,7 @@ fn timed_out() -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, "command timed out")
 }
 
+/// Polls for the exit of `child`, and fails at `until`.  `Child::wait` has no time limit.
 fn wait_until(child: &mut Child, until: Instant) -> io::Result<ExitStatus> {
     loop {
         match child.try_wait()? {

@@ -29,6 +29,7 @@ use std::path::Path;
 /// and then -d in debug mode.
 pub const FLAG: &str = "--lookup";
 
+/// Runs the lookup process for the mount at `point`, until its fused closes the socket.
 pub fn main(point: &Path, debug: bool) -> ! {
     title::set_name(c"lookup");
     let fused = UnixStream::from(proc::child_init("dfsd", debug, false));

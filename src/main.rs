@@ -124,6 +124,7 @@ fn parse_args() -> (Options, Mode) {
             'S' => mode = Mode::Salvage(Some(value.to_string_lossy().into())),
             's' => mode = Mode::Salvage(None),
             'V' => version(),
+            // The remaining option is -v.
             _ => log::log_setverbose(true),
         }
     }

@@ -115,6 +115,8 @@ pub fn attach(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> io::Result<Co
     Ok(covered)
 }
 
+/// Mounts the FUSE `device` on top of whatever is at the mount point, with the options of `m`.  The
+/// mount table shows its source as `cluster:subtree`.
 fn mount_on(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> io::Result<()> {
     let flags = MountFlags {
         read_only: m.read_only,

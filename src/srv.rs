@@ -66,6 +66,7 @@ struct Cursor<'a> {
 }
 
 impl Cursor<'_> {
+    /// Reads a big-endian 16-bit number, and advances past it.
     fn number(&mut self) -> Option<u16> {
         let bytes = self.answer.get(self.at..)?.first_chunk()?;
         self.at += 2;

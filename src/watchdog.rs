@@ -49,6 +49,8 @@ pub struct WatchedDevice {
     pub pid: Option<Pid>,
 }
 
+/// Takes the FUSE device out of `socket`, without blocking.  Returns None if it is gone: the parent
+/// and the watchdog share the socket, and only the first to read gets the device.
 fn receive(socket: BorrowedFd<'_>) -> Option<OwnedFd> {
     while poll::wait(socket, PollFlags::POLLIN, Some(Duration::ZERO)).ok()? {
         match socket::recv(socket, &mut [IoSliceMut::new(&mut [0])], true) {
@@ -61,7 +63,8 @@ fn receive(socket: BorrowedFd<'_>) -> Option<OwnedFd> {
 }
 
 impl WatchedDevice {
-    /// Also returns the other end of the socket, for fused.  This looks up no path.
+    /// Puts `device` into a socket and starts a watchdog process for it.  Also returns the other
+    /// end, which fused keeps open so that the watchdog sees it exit.  This looks up no path.
     pub fn new(device: OwnedFd, point: &Path) -> Result<(WatchedDevice, OwnedFd), String> {
         let error = |e: io::Error| format!("watchdog: {}", reason(&e));
         let (socket, for_fused) = socket::socketpair().map_err(error)?;
@@ -85,7 +88,7 @@ impl WatchedDevice {
         }
     }
 
-    /// Returns the device, unless the watchdog has closed it.
+    /// Takes the device out of the socket.  Returns None if the watchdog has closed it.
     pub fn take(&self) -> Option<OwnedFd> {
         receive(self.socket.as_fd())
     }
@@ -93,11 +96,14 @@ impl WatchedDevice {
 
 impl Drop for WatchedDevice {
     fn drop(&mut self) {
+        // The watchdog shares the socket, so closing the socket alone would leave the device open.
         self.take();
     }
 }
 
-/// The watchdog process, which has the socket as its standard input.
+/// Runs the watchdog process, whose standard input is the socket that holds the device.  If the
+/// parent has not taken the device `LIMIT` after fused has exited, this closes it, which aborts the
+/// mount.  Returns the exit status.
 fn watch(point: &Path, parent: u32) -> i32 {
     title::set_name(c"watchdog");
     for sig in [Signal::SIGHUP, Signal::SIGINT, Signal::SIGTERM] {

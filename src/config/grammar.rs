@@ -153,6 +153,7 @@ fn cluster(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
     Ok(())
 }
 
+/// Parses `drive flush yes | no`.
 fn drive_flush(p: &mut Parser, draft: &mut Draft, _: &Location) -> Parsed<()> {
     let mut flushes = true;
     p.yesno(&mut flushes)?;
@@ -160,6 +161,7 @@ fn drive_flush(p: &mut Parser, draft: &mut Draft, _: &Location) -> Parsed<()> {
     Ok(())
 }
 
+/// Parses the `name` statement, which gives this node its name.
 fn name(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
     let name = p.text("name", conf::LABEL_MAX, at)?;
     node_name::check(&name).map_err(|rule| p.error(at, format!("name {}: {rule}", show(&name))))?;
@@ -167,6 +169,7 @@ fn name(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
     Ok(())
 }
 
+/// Parses `socket group name`, and looks up the ID of that group for the control socket.
 fn socket_group(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
     let name = p.text("socket group", conf::LABEL_MAX, at)?;
     let cause = match privilege::group(&name) {
@@ -248,6 +251,7 @@ fn hook(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
     hook::parse(p, &mut draft.hooks, at)
 }
 
+/// Parses `mount directory [{ options }]`.  The mount's ID is its position among the mounts.
 fn mount(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
     let id = MountId(u32::try_from(draft.mounts.len()).unwrap_or(u32::MAX));
     let mut mount = Mount::new(id, p.directory("mount", at)?);

@@ -62,6 +62,8 @@ const OPTIONS: &[Rule<Options>] = &[
     one("user", user),
 ];
 
+/// Parses `on event`, where `change` is followed by a path to watch.  The option may be repeated,
+/// but only with the same event.
 fn on(p: &mut Parser, options: &mut Options, at: &Location) -> Parsed<()> {
     let word = p.word("an event")?;
     let event = match word.as_str() {
@@ -91,6 +93,7 @@ fn on(p: &mut Parser, options: &mut Options, at: &Location) -> Parsed<()> {
     Ok(())
 }
 
+/// Parses `user name`, the account under which the command runs.  The account must exist.
 fn user(p: &mut Parser, options: &mut Options, at: &Location) -> Parsed<()> {
     let name = p.text("user", conf::LABEL_MAX, at)?;
     let cause = match privilege::user(&name) {
@@ -158,7 +161,8 @@ pub fn parse(p: &mut Parser, hooks: &mut Vec<(Hook, Location)>, at: &Location) -
     Ok(())
 }
 
-/// The other events concern each node by itself.  Of two hooks with one lock, one would never run.
+/// Reports a `lock` option on a hook that is not "on change", because the other events concern each
+/// node by itself.  Also reports a lock that another hook uses: one of the two would never run.
 fn check_lock(
     p: &mut Parser,
     hooks: &[(Hook, Location)],

@@ -98,6 +98,7 @@ fn hides_statement(comment: &str, is_keyword: fn(&str) -> bool) -> bool {
     comment.split('\r').skip(1).any(is_statement)
 }
 
+/// Returns the error token for the character `c`.  `INVALID` stands for bytes that were not UTF-8.
 fn unexpected(c: char, context: &str) -> Kind {
     match c {
         INVALID => Kind::Bad("not UTF-8: convert the file".into()),
@@ -138,6 +139,7 @@ fn rest_of_line(chars: &mut Chars<'_>) -> String {
     take_while(String::new(), chars, |c| c != '\n')
 }
 
+/// Consumes characters as long as they are `allowed`, and returns `text` with them appended.
 fn take_while(mut text: String, chars: &mut Chars<'_>, allowed: fn(char) -> bool) -> String {
     while let Some(c) = chars.next_if(|&c| allowed(c)) {
         text.push(c);

@@ -58,7 +58,8 @@ pub const fn many<T>(name: &'static str, action: Action<T>) -> Rule<T> {
 }
 
 impl<T> Rule<T> {
-    /// For a rule that is newer than files which may use its name freely.
+    /// Lets a file use the rule's name for an unused macro, or after a CR in a comment.  This is
+    /// for rules of later releases, which must not make an existing file invalid.
     pub const fn unreserved(self) -> Rule<T> {
         Rule {
             is_reserved: false,
@@ -87,7 +88,8 @@ pub struct Location {
 }
 
 impl Location {
-    /// "line 2", or "other.conf:2" if `error` is in another file.
+    /// Formats this location for a message that is reported at `error`: "line 2", or "other.conf:2"
+    /// if `error` is in another file.
     pub fn relative_to(&self, error: &Location) -> String {
         if self.file == error.file {
             format!("line {}", self.line)
@@ -144,6 +146,7 @@ impl Parser {
         }
     }
 
+    /// Records an error message.  Parsing continues unless the caller returns the result as `Err`.
     pub fn error(&mut self, at: &Location, text: impl fmt::Display) -> Reported {
         self.errors.push(format!("{at}: {text}"));
         Reported
@@ -408,11 +411,14 @@ impl Parser {
         Ok(())
     }
 
+    /// Reports that the block which began in line `opened` has no closing brace.
     fn unclosed(&mut self, opened: u32) -> Reported {
         let text = format!("missing \"}}\" for line {opened} before {}", self.peek());
         self.error(&self.location(), text)
     }
 
+    /// Parses one option in the block of the statement `what`.  It leaves the newline or closing
+    /// brace that must follow.
     fn option<T>(&mut self, what: &str, table: &'static [Rule<T>], into: &mut T) -> Parsed<()> {
         let at = self.location();
         let what = format!("{what} option");

@@ -38,6 +38,7 @@ impl Parser {
         convert(&text).map_err(|e| self.error(at, format!("{what} {}: {e}", show(&text))))
     }
 
+    /// Consumes a decimal number within `range`.  `what` names the statement for the error message.
     pub fn number(&mut self, what: &str, range: RangeInclusive<u64>, at: &Location) -> Parsed<u64> {
         self.value(what, "a number", at, |text| {
             if text.is_empty() || !text.bytes().all(|b| b.is_ascii_digit()) {
@@ -48,6 +49,7 @@ impl Parser {
         })
     }
 
+    /// Consumes a size such as 256M, and returns it in bytes.  It must be within `range`.
     pub fn size(&mut self, what: &str, range: RangeInclusive<u64>, at: &Location) -> Parsed<u64> {
         let mut text = self.string("a size")?;
         // The unit may be a word of its own, as in "256 MB".
@@ -65,6 +67,7 @@ impl Parser {
         Err(self.error(at, format!("{what} {}: {cause}", show(&text))))
     }
 
+    /// Consumes `yes` or `no`, and stores the choice in `into`.
     pub fn yesno(&mut self, into: &mut bool) -> Parsed<()> {
         *into = self.take_word("yes");
         if *into || self.take_word("no") {
@@ -105,6 +108,7 @@ impl Parser {
         })
     }
 
+    /// Consumes a numeric address or a host name, which is resolved at once.
     pub fn address(&mut self, what: &str, at: &Location) -> Parsed<IpAddr> {
         self.value(what, "an address", at, resolve)
     }
@@ -129,6 +133,7 @@ impl Parser {
         })
     }
 
+    /// Consumes the numeric address of a multicast group.
     pub fn multicast_group(&mut self, at: &Location) -> Parsed<IpAddr> {
         self.value("multicast", "an address", at, |text| match text.parse() {
             // Nodes would send to it from link-local addresses, which peers cannot use.

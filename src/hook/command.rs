@@ -63,6 +63,8 @@ impl Shell {
         })
     }
 
+    /// Starts the command with `vars` in its environment.  It joins the process group of a guard, a
+    /// second shell that kills the group when the job is dropped or this process dies.
     pub fn start(&self, vars: &HookVars, node_name: &str) -> io::Result<Job> {
         let numbers = [
             ("DFSD_ALARM", Some(vars.alarm.into())),
@@ -131,7 +133,8 @@ impl Job {
         }
     }
 
-    /// Lets the background processes of a command that has exited go on: mail(1) delivers in one.
+    /// Kills only the guard of a command that has exited, so that the command's background
+    /// processes keep running: mail(1) delivers in one.
     pub fn release(mut self) {
         let _ = self.guard.kill();
     }

@@ -132,8 +132,9 @@ fn receive<Tx: Message, Rx: Message>(chan: &mut Imsgbuf<Tx, Rx>) -> Result<Optio
 }
 
 impl HookProcess {
-    /// Runs the command on request until the process must exit.  Without raftd a node has no quorum
-    /// and does not lead, so a hook that follows either then runs once more, unless it knows that.
+    /// Runs the command whenever raftd asks, until this process must exit.  A node without raftd
+    /// has no quorum and does not lead, so a quorum or leader hook then runs once more to report
+    /// that, unless its last run already has.
     fn serve(&mut self, event: HookEvent, timeout: Duration) {
         let is_up = |vars: &HookVars| match event {
             HookEvent::Leader => vars.leader,
@@ -172,10 +173,13 @@ impl HookProcess {
         let fds = fds.into_iter().map(readable).collect();
         let left = deadline.map(|at| at.saturating_duration_since(Instant::now()));
         log::poll(fds, left).unwrap_or_else(|e| fatal!(e, "poll"));
+        // A signal only ends the wait.
         self.signals.take();
         self.dispatch();
     }
 
+    /// Records what the messages from the parent and from raftd ask for, without blocking.  A
+    /// closed channel, or the removal of the hook, sets `end`.
     fn dispatch(&mut self) {
         while self.end.is_none() {
             match receive(&mut self.parent) {

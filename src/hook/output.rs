@@ -65,6 +65,8 @@ impl Output {
         }
     }
 
+    /// Adds a byte to the current line, and logs the line at a newline.  Bytes beyond the limits
+    /// are only counted.
     fn add(&mut self, byte: u8) {
         match byte {
             b'\n' if self.lines < LINES_MAX => self.log_line(),
@@ -73,7 +75,8 @@ impl Output {
         }
     }
 
-    /// The log escapes control characters.  "output" keeps a line from passing for one of dfsd's.
+    /// Logs the current line, unless it is empty.  The log escapes control characters, and the word
+    /// "output" keeps the line from passing for a message of dfsd.
     fn log_line(&mut self) {
         if !self.line.is_empty() {
             let text = String::from_utf8_lossy(&self.line);

@@ -36,7 +36,8 @@ use std::thread;
 const THREADS_MAX: usize = 64;
 const STACK_SIZE: usize = 128 << 10;
 
-/// Returns whether the process can search all directories.
+/// Drops privileges and enters the sandbox.  Returns whether the process has kept the capability to
+/// search all directories.
 fn confine() -> Result<bool, String> {
     let searches_all = become_user_with(proc::check_privileges()?, Capability::DacReadSearch);
     let searches_all = searches_all.map_err(|e| format!("change of user: {}", reason(&e)))?;
@@ -53,7 +54,8 @@ fn confine() -> Result<bool, String> {
     }
 }
 
-/// The reach of a process that has no capability.
+/// Tells where this process can look up names without a capability: nowhere if it may not even
+/// search the directory above the mount point.
 fn reach_of_user(point: &Path) -> Reach {
     // The mount itself may not exist yet, or not answer.
     let above = point.parent().unwrap_or(point).join(".");
@@ -80,7 +82,9 @@ pub fn serve(point: &Path, mut fused: UnixStream) {
     let shared = Arc::new((point.to_owned(), fused));
     let mut requests = BufReader::new(&shared.1);
     while let Some(request) = read_path(&mut requests) {
+        // A leading `UNANSWERED` byte marks a request for which fused expects no answer.
         let is_answered = request.first() != Some(&UNANSWERED);
+        // Each running thread holds a clone of `shared`.
         if !is_answered && Arc::strong_count(&shared) > THREADS_MAX {
             continue;
         }
@@ -100,6 +104,7 @@ pub fn serve(point: &Path, mut fused: UnixStream) {
     }
 }
 
+/// Tells fused that a lookup has ended.  ESTALE is the only error that fused is told about.
 fn answer(mut fused: &UnixStream, result: Result<(), Error>) {
     let answer = match result {
         Err(e) if e.kind() == ErrorKind::StaleNetworkFileHandle => STALE,
@@ -109,6 +114,8 @@ fn answer(mut fused: &UnixStream, result: Result<(), Error>) {
     let _ = fused.write_all(&[answer]);
 }
 
+/// Reads one path that ends in a NUL byte.  Returns None at the end of the input, after an error,
+/// or if the path is too long.
 fn read_path(requests: impl BufRead) -> Option<Vec<u8>> {
     let mut limited = Read::take(requests, PATH_LEN_MAX as u64 + 1);
     let mut path = Vec::new();

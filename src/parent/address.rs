@@ -30,11 +30,13 @@ use std::time::Duration;
 const VARIABLE: &str = "DFSD_WAIT_ADDRESS";
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// Whether the environment asks dfsd to wait for a missing listen address instead of failing.
 pub fn is_awaited() -> bool {
     std::env::var_os(VARIABLE).is_some()
 }
 
-/// Returns once the address exists.  SIGHUP replaces `conf`, so that a wrong one can be corrected.
+/// Waits until an interface has the listen address.  SIGHUP reloads `conf`, so that a wrong address
+/// can be corrected.  SIGINT and SIGTERM end the process.
 pub fn wait(options: &Options, conf: &mut Conf, signals: &mut Signals) {
     let mut logged = None;
     while bind::tcp(conf.listen).is_err_and(|e| e.kind() == ErrorKind::AddrNotAvailable) {

@@ -98,7 +98,9 @@ impl Running {
         }
     }
 
-    /// Returns the session if a successor should follow this fused.  `exit` is None if unknown.
+    /// After this fused has exited, returns what a successor needs to take over its mount.  Returns
+    /// None if there should be no successor, as after `CRASHES_MAX` early crashes.  `exit` is None
+    /// if the exit status is unknown.
     fn into_session(self, exit: Option<Exit>) -> Option<Session> {
         let mut session = self.session?;
         let is_killed = exit == Some(Exit::Signaled(libc::SIGKILL));
@@ -126,8 +128,9 @@ impl Slot {
 }
 
 impl Parent {
-    /// Gives a new fused the session, whose device must be mounted, and tells it to start.  This
-    /// looks up no path.
+    /// Turns a fused that has been started into the server of a mount: sends it the options, the
+    /// FUSE device, the saved state and channels to raftd.  The device must be mounted.  This looks
+    /// up no path, so a waiting mount cannot block it.
     pub fn promote(
         &mut self,
         m: &Mount,
@@ -166,6 +169,8 @@ impl Parent {
         }
     }
 
+    /// Lets a new fused take over a paused mount, using the standby process if there is one.  If
+    /// that fails, the mount is aborted and replaced later.
     fn start_successor(&mut self, id: MountId) {
         let (Some(m), Some(slot)) = (self.conf.mount(id).cloned(), self.mounts.get_mut(&id)) else {
             return;
@@ -195,7 +200,8 @@ impl Parent {
         }
     }
 
-    /// The periodic check of a running fused.
+    /// The periodic check of a running fused: notices an exit that wait(2) cannot report, kills a
+    /// fused that is late to start, and restarts a missing watchdog or lookup process.
     pub fn check_fused(&mut self, id: MountId, now: Instant) {
         let Some(slot) = self.mounts.get_mut(&id) else {
             return;
@@ -316,6 +322,7 @@ impl Parent {
         }
     }
 
+    /// Handles the messages that have arrived from the fused of mount `id`.
     pub fn dispatch_fused(&mut self, id: MountId) {
         let fused = self.mounts.get_mut(&id).and_then(Slot::fused_mut);
         for msg in fused.map(Fused::receive).unwrap_or_default() {

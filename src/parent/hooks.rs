@@ -112,6 +112,7 @@ impl HookSlot {
         }
     }
 
+    /// Kills the hook process if it was told to exit and has not done so within `EXIT_LIMIT`.
     fn kill_if_late(&mut self) {
         let is_late = self.kill_at.is_some_and(|at| at <= Instant::now());
         if let Some(process) = self.process.as_ref().filter(|_| is_late) {
@@ -209,8 +210,8 @@ impl Parent {
         self.hooks.iter().any(is_alive)
     }
 
-    /// Waits for the last runs before the parent exits.  Otherwise a service manager would kill
-    /// them, or start the next dfsd beside them.
+    /// Tells the hook processes to exit and waits for them, since each may run its command a last
+    /// time.  Otherwise a service manager would kill them, or start the next dfsd beside them.
     pub fn finish_hooks(&mut self) {
         self.close_hooks();
         while self.awaits_hooks() {

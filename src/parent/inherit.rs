@@ -104,6 +104,8 @@ pub struct Passed {
 }
 
 impl Passed {
+    /// Copies from `session` what the next parent needs.  `device` is the FUSE device or, while
+    /// fused runs, the watchdog's socket that holds it.
     pub fn of(session: &Session, device: OwnedFd) -> Result<Passed, String> {
         let key = session.key;
         let saved_state = dup(&session.saved_state)?;
@@ -114,6 +116,8 @@ impl Passed {
         })
     }
 
+    /// Rebuilds the session in the new parent.  `kind` says whether the descriptor is the FUSE
+    /// device itself or the watchdog's socket.
     pub fn into_session(self, kind: fn(OwnedFd) -> Device) -> Session {
         Session::new(self.key, kind(self.device), self.saved_state)
     }
@@ -184,6 +188,7 @@ impl MountOptions {
     }
 }
 
+/// Writes `%` and each byte that is not visible ASCII as `%xx`, so that a value has no spaces.
 fn escape(value: impl AsRef<OsStr>) -> String {
     let escape_byte = |byte: &u8| {
         if byte.is_ascii_graphic() && *byte != b'%' {
@@ -221,6 +226,7 @@ impl Fields {
         format!("{}: {name}: missing or invalid", self.variable)
     }
 
+    /// Returns the unescaped value of the field `name`.
     fn bytes(&self, name: &str) -> Result<OsString, String> {
         let mut fields = self.text.split(' ').filter_map(|f| f.split_once('='));
         let value = fields.find(|(found, _)| *found == name);
@@ -240,6 +246,8 @@ impl Fields {
         }
     }
 
+    /// Returns the child process whose pid is in the field `name`, and takes ownership of its
+    /// channel.
     fn child(&self, name: &str) -> Result<InheritedChild, String> {
         // kill(2) takes other numbers for groups of processes.
         let pid = Some(self.parse(name)?).filter(|pid| *pid > 1);
@@ -250,6 +258,7 @@ impl Fields {
         })
     }
 
+    /// Takes ownership of the inherited descriptor whose number is in the field `name`.
     fn fd(&self, name: &str) -> Result<OwnedFd, String> {
         let fd = (self.take_fd)(self.parse(name)?);
         fd.map_err(|e| format!("{}: {name}: {}", self.variable, reason(&e)))
@@ -394,6 +403,8 @@ impl Inherited {
         (variables, fds)
     }
 
+    /// Parses what `encode` has written.  `get` returns the value of an environment variable, and
+    /// `take_fd` takes ownership of a descriptor by its number.
     fn decode(get: impl Fn(&str) -> Option<String>, take_fd: TakeFd) -> Result<Inherited, String> {
         let fields = |variable: String| Fields {
             text: get(&variable).unwrap_or_default(),

@@ -76,7 +76,8 @@ fn connect((starting, socket): (Starting, OwnedFd), fused: &mut Fused) -> Result
 }
 
 impl Lookup {
-    /// Returns None for a snapshot mount on Linux, in which no name or owner changes.
+    /// Starts the lookup process of `m`, without waiting for it.  Returns None for a snapshot mount
+    /// on Linux, in which no name or owner changes.
     pub fn start(m: &Mount, debug: bool) -> Result<Option<Lookup>, String> {
         if m.snapshots.is_some() && !LOSES_PARENTS {
             return Ok(None);
@@ -91,7 +92,7 @@ impl Lookup {
         }))
     }
 
-    /// Completes `start`, unless that has been done.
+    /// Waits until the process has started and gives `fused` its socket.  Later calls do nothing.
     pub fn connect(&mut self, fused: &mut Fused) -> Result<(), String> {
         self.unconnected
             .take()

@@ -166,7 +166,8 @@ pub struct Parent {
     pending_channels: BTreeMap<MountId, fused::PendingChannels>,
 }
 
-/// The secret is only for static peers: nodes that join authenticate with a token.
+/// Reads the cluster secret if dfsd.conf lists more than one peer.  Only such static peers need it:
+/// nodes that join authenticate with a token.
 fn read_secret(options: &Options, conf: &Conf) -> Result<Option<Secret>, String> {
     match conf.peers.len() {
         0 | 1 => Ok(None),
@@ -326,6 +327,7 @@ impl Parent {
         log::poll(fds, self.deadline().map(time_left)).unwrap_or_else(|e| fatal!(e, "poll"));
     }
 
+    /// The earliest time at which the event loop has work that no signal or message announces.
     fn deadline(&self) -> Option<Instant> {
         let stop = match self.stop {
             Stop::No | Stop::Raftd => None,
@@ -347,6 +349,7 @@ impl Parent {
         mounts.chain(others.into_iter().flatten()).min()
     }
 
+    /// Sends the queued messages to raftd and to each fused, as far as that does not block.
     fn flush(&mut self) {
         self.raftd.flush();
         for fused in self.mounts.values_mut().filter_map(Slot::fused_mut) {
@@ -383,6 +386,7 @@ impl Parent {
         self.update_hooks();
     }
 
+    /// Collects all children that have exited.  Each handler ignores a pid that is not its own.
     fn reap(&mut self) {
         while let Some((pid, exit)) = proc::reap() {
             if pid == self.raftd.pid && !self.is_raftd_down() {
@@ -397,6 +401,7 @@ impl Parent {
         }
     }
 
+    /// Ends the mounts, waits for the hook processes, removes the control socket and exits.
     fn exit(&mut self, code: i32) -> ! {
         // Close the FUSE devices and the channels, or programs would wait while the hooks finish.
         self.mounts.clear();
@@ -410,6 +415,7 @@ impl Parent {
 
     /// Begins a shutdown.  The mounts stop first, while raftd can still accept their writes.
     fn stop(&mut self) {
+        // If a restart is in its hand-over, `advance_restart` calls this again after that.
         if self.stop != Stop::No || !self.cancel_restart() {
             return;
         }

@@ -323,6 +323,7 @@ impl Parent {
                     *retry_at = now + BACKOFF_MIN;
                 }
                 State::Lost { .. } => {
+                    // A failure is logged, and schedules the next attempt.
                     let _ = self.mount_start(id);
                 }
             }

@@ -51,6 +51,8 @@ pub fn answer(options: &Options, conf: &Conf) {
     }
 }
 
+/// Tries what the startup of this release needs, and returns the first obstacle.  `in_use` has the
+/// addresses that the running dfsd occupies.
 fn check(options: &Options, conf: &Conf, in_use: &InUse) -> Result<(), String> {
     // dfsctl could not learn the result.
     if conf.socket != in_use.socket {
@@ -69,6 +71,7 @@ fn check(options: &Options, conf: &Conf, in_use: &InUse) -> Result<(), String> {
     setup::data_dir(&conf.data, user).map_err(|e| format!("{}: {e}", conf.data.display()))?;
     let checked = check_data_dir(conf, &libexec::path("raftd", options.debug));
     if is_new {
+        // The directory was created only for this check.
         let _ = fs::remove_dir(&conf.data);
     }
     checked

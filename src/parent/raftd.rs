@@ -72,6 +72,7 @@ impl Parent {
         self.raftd.send(msg, None);
     }
 
+    /// Sends an error message to the control client `client`, through raftd.
     pub fn answer_error(&mut self, client: u32, text: String) {
         let msg = ParentToRaftd::CtlError { client, text };
         self.raftd.send(msg, None);
@@ -143,6 +144,7 @@ impl Parent {
         Some(self.has_servers().then(Instant::now).unwrap_or(*until))
     }
 
+    /// Turns verbose logging on or off in the parent, raftd and every fused.
     fn log_verbose(&mut self, verbose: bool) {
         log::log_setverbose(verbose);
         self.raftd.send(ParentToRaftd::LogVerbose(verbose), None);

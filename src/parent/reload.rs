@@ -85,6 +85,8 @@ impl Parent {
         Ok(conf)
     }
 
+    /// Checks that a reload can apply `new`, and then applies a changed group of the control
+    /// socket.
     fn prepare_change(&self, new: &Conf) -> Result<(), String> {
         if let Some(cause) = obstacle(&self.conf, new) {
             return Err(cause);
@@ -171,6 +173,7 @@ impl Parent {
         }
     }
 
+    /// When the oldest reload that raftd has confirmed stops waiting for its mounts.
     pub fn reload_deadline(&self) -> Option<Instant> {
         let confirmed = self.reloads.iter().find(|reload| reload.confirmed);
         confirmed.map(|reload| reload.until)
@@ -295,7 +298,8 @@ fn needs_restart(old: &Conf, new: &Conf) -> Option<&'static str> {
     Some(what)
 }
 
-/// fused takes its options only when it starts.  It does not use `auto`.
+/// Whether a mount's options have changed in a way that needs a new fused, which reads them only
+/// when it starts.  A change of `id` or `auto` does not count.
 fn needs_new_fused(old: &Mount, new: &Mount) -> bool {
     *old != Mount {
         id: old.id,

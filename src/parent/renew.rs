@@ -33,6 +33,7 @@ use std::time::{Duration, Instant};
 const RETRY: Duration = Duration::from_secs(10);
 
 impl Slot {
+    /// The progress of replacing this mount's fused, if a reload has changed the mount's options.
     pub fn renewal(&self) -> Option<Renewal> {
         match &self.state {
             State::Running(run) => run.renewal,
@@ -46,13 +47,16 @@ impl Slot {
         }
     }
 
-    /// Schedules a hand-over.  The successor gets the configuration of the time when it starts.
+    /// Schedules the replacement of this mount's fused, unless it is already handing the mount
+    /// over.  The successor gets the configuration of the time when it starts.
     pub fn renew(&mut self) {
         if !self.is_handing_over() {
             self.set_renewal(Renewal::Due(Instant::now()));
         }
     }
 
+    /// When the outdated fused is to be asked to hand over its mount.  Returns None if no hand-over
+    /// is scheduled, or if fused does not serve a live mount.
     fn renewal_due_at(&self) -> Option<Instant> {
         match self.renewal()? {
             Renewal::Due(at) if self.is_serving() && self.session().is_some() => Some(at),
@@ -60,6 +64,7 @@ impl Slot {
         }
     }
 
+    /// When a fused that was asked to hand over its mount is killed if it has not done so.
     fn renewal_kill_at(&self) -> Option<Instant> {
         match self.renewal()? {
             Renewal::Begun(at) => Some(at),
@@ -67,7 +72,8 @@ impl Slot {
         }
     }
 
-    /// Starts the successor and the statfs helper.
+    /// Starts the fused that will take over the mount, and the helper process whose statfs(2) calls
+    /// wake the old fused so that it can finish.
     fn prepare_renewal(&mut self, m: &Mount, debug: bool) -> Result<(), String> {
         let State::Running(Running {
             session: Some(session),
@@ -92,6 +98,8 @@ impl Parent {
         self.restart.is_none() && self.mounts.values().any(is_renewing)
     }
 
+    /// Whether an outdated fused may be replaced now: dfsd is neither stopping nor restarting, and
+    /// no mount can block the path lookups that this takes.
     fn may_renew(&self) -> bool {
         let is_stopping = self.stop != Stop::No || self.stop_by.is_some();
         let is_restarting = self.restart.is_some() || self.restart_check.is_some();
@@ -100,6 +108,7 @@ impl Parent {
         !is_stopping && !is_restarting && !may_block && self.has_servers()
     }
 
+    /// When `advance_renewals` next has to begin a hand-over or to kill a late fused.
     pub fn renewal_deadline(&self) -> Option<Instant> {
         let due = self.mounts.values().filter_map(Slot::renewal_due_at).min();
         let kills = self.mounts.values().filter_map(Slot::renewal_kill_at);
@@ -122,7 +131,9 @@ impl Parent {
         }
     }
 
-    /// The preparations look up paths, so all of them precede the first HandOver.
+    /// Asks each outdated fused that is due to hand its mount to a successor.  Starting a successor
+    /// looks up paths, which a waiting mount can block, so all are started before the first
+    /// request.
     fn begin_renewals(&mut self, now: Instant) {
         let due = self.mount_ids(|slot| slot.renewal_due_at().is_some_and(|at| at <= now));
         // The statfs helper cannot reach a mount that was unmounted lazily.

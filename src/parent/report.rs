@@ -21,7 +21,8 @@ use common::msg::ParentToRaftd;
 use common::sys::notifier::Notifier;
 
 impl Parent {
-    /// Sends what has changed.  While raftd's channel is closed, all waits for the next raftd.
+    /// Tells raftd what has changed about the mounts.  While raftd's channel is closed, the changes
+    /// are kept for the next raftd.
     pub fn report_mounts(&mut self) {
         self.connect_mounts();
         if self.raftd.is_open() {
@@ -30,7 +31,8 @@ impl Parent {
         }
     }
 
-    /// The part of `report_mounts` without which a mount cannot serve.
+    /// Sends raftd the list of live mounts and its ends of the new channels to their fused
+    /// processes.  A mount cannot serve until raftd has both.
     pub fn connect_mounts(&mut self) {
         if self.raftd.is_open() {
             self.report_live_mounts();
@@ -38,6 +40,8 @@ impl Parent {
         }
     }
 
+    /// Tells raftd which kernel mounts are alive, if that has changed.  raftd keeps their locks and
+    /// unlinked files even while they have no fused.
     pub fn report_live_mounts(&mut self) {
         let live: Vec<_> = self.mounts.values().filter_map(Slot::key).collect();
         if self.live_mounts.as_ref() != Some(&live) {
@@ -74,6 +78,7 @@ impl Parent {
         }
     }
 
+    /// Tells raftd which mounts have lost their lookup process, if that has changed.
     fn report_lost_lookups(&mut self) {
         let lost = self.mount_ids(Slot::has_lost_lookup);
         if lost != self.lost_lookups {

@@ -123,7 +123,8 @@ impl Parent {
         self.raftd_state = RaftdState::Down { start_at };
     }
 
-    /// The pause before the next raftd, which doubles as long as each one fails early.
+    /// Returns the pause before the next raftd starts, and lengthens the following one.  `is_early`
+    /// means that raftd has failed soon after its start; any other exit resets the pause to zero.
     fn next_pause(&mut self, is_early: bool) -> Duration {
         let pause = std::mem::take(&mut self.raftd_backoff);
         if !is_early {
@@ -133,6 +134,7 @@ impl Parent {
         pause
     }
 
+    /// Ends dfsd with status 1, because raftd has failed and cannot be started again.
     fn raftd_failed(&mut self) -> ! {
         // A fused that is not killed here notices the closed channel and exits cleanly.
         if mount::detaches_dead() {
@@ -141,6 +143,7 @@ impl Parent {
         self.exit(1)
     }
 
+    /// When `raftd_timer` has to kill an exiting raftd or to start the next one.
     pub fn raftd_deadline(&self) -> Option<Instant> {
         match self.raftd_state {
             RaftdState::Running { .. } => None,
@@ -170,6 +173,7 @@ impl Parent {
         }
     }
 
+    /// Starts the next raftd, and forgets the clients of the previous one and what it was told.
     fn respawn_raftd(&mut self) -> Result<(), String> {
         let listener = setup::listener(self.conf.listen)?;
         log_info!("raftd: restarting");

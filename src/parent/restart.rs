@@ -70,7 +70,9 @@ pub fn installed_dfsd() -> Result<&'static Path, String> {
 }
 
 impl Slot {
-    /// Starts the statfs helper for a serving fused.  Any other is killed, and later remounted.
+    /// Prepares a serving fused to hand over its mount, by starting the helper process whose
+    /// statfs(2) calls wake it.  Any other fused is killed; a running mount is then remounted
+    /// later.
     fn prepare_hand_over(&mut self) {
         // The helper cannot reach a mount that was unmounted lazily.
         let can_hand_over = self.is_serving() && self.is_in_table();
@@ -96,6 +98,7 @@ impl Slot {
         }
     }
 
+    /// Describes this mount for the next parent, with copies of the descriptors that keep it alive.
     fn status(&mut self) -> Result<Status, String> {
         Ok(match &mut self.state {
             State::Paused(session) => match session.copy_device() {
@@ -130,6 +133,8 @@ impl Parent {
         self.settle(exec);
     }
 
+    /// Enters the first phase of a restart, which waits for the hooks to exit and for mounts to
+    /// finish starting or stopping.  `exec` says when the installed dfsd is executed.
     pub fn settle(&mut self, exec: Exec) {
         let until = Instant::now() + SETTLE_LIMIT;
         self.restart = Some(Restart::Settle { until });
@@ -155,7 +160,8 @@ impl Parent {
         }
     }
 
-    /// Goes through every phase whose wait is over.
+    /// Moves dfsctl restart through every phase whose wait is over; the table at the top of this
+    /// file lists them.  If it executes the installed dfsd, it does not return.
     pub fn advance_restart(&mut self) {
         let now = Instant::now();
         if let Some(Restart::Settle { until }) = self.restart {
@@ -217,7 +223,8 @@ impl Parent {
         }
     }
 
-    /// Returns only on failure.
+    /// Executes the installed dfsd.  It returns only if that fails; this parent then resumes the
+    /// mounts and restarts raftd.
     fn try_exec(&mut self) {
         let Err(e) = self.exec();
         log_warnx!("restart: {e}: continuing with the running dfsd");
@@ -248,6 +255,8 @@ impl Parent {
         true
     }
 
+    /// Replaces this process with the installed dfsd, which gets the same arguments, and the state
+    /// of the mounts in its environment.  It returns only on failure.
     fn exec(&mut self) -> Result<Infallible, String> {
         let dfsd = installed_dfsd()?;
         let mut args: Vec<OsString> = env::args_os().collect();

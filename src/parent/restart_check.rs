@@ -48,6 +48,7 @@ pub struct RestartCheck {
     pub until: Instant,
 }
 
+/// Returns the lines of output that the check has left in `socket`, without blocking.
 fn lines(socket: OwnedFd) -> impl Iterator<Item = String> {
     let mut bytes = Vec::new();
     // This ends with EAGAIN if a descendant still has the socket open.
@@ -58,6 +59,8 @@ fn lines(socket: OwnedFd) -> impl Iterator<Item = String> {
 }
 
 impl RestartCheck {
+    /// Interprets the output of `dfsd -n` after its exit.  Returns at which point of the restart to
+    /// execute the installed dfsd, or the reason to refuse the restart.
     fn result(self, exit: Exit) -> Result<Exec, String> {
         let program = self.program.display();
         if exit != Exit::Exited(0) {
@@ -93,6 +96,8 @@ impl Parent {
         }
     }
 
+    /// Starts the installed `dfsd -n` with this dfsd's options, to learn whether it could take
+    /// over.  It gets its own process group, so that it can be killed with its children.
     fn spawn_check(&self, client: u32) -> Result<RestartCheck, String> {
         let program = installed_dfsd()?;
         let mut command = Command::new(program);
@@ -131,6 +136,7 @@ impl Parent {
         }
     }
 
+    /// Kills a check that has run for `CHECK_LIMIT`, and refuses the restart.
     pub fn restart_check_timer(&mut self, now: Instant) {
         if let Some(check) = self.restart_check.as_ref().filter(|c| c.until <= now) {
             let program = check.program.display();

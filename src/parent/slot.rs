@@ -119,7 +119,8 @@ impl Session {
         }
     }
 
-    /// Returns a copy of the device, which is no longer watched.  Fails if the watchdog has closed it.
+    /// Returns a copy of the FUSE device.  A watched device is first taken out of the watchdog's
+    /// socket, and is no longer watched.  Fails if the watchdog has already closed it.
     pub fn copy_device(&mut self) -> Result<OwnedFd, String> {
         let device = match &self.device {
             Device::Open(device) => return dup(device),
@@ -240,6 +241,7 @@ impl Slot {
         }
     }
 
+    /// Records whether the present raftd has been sent its channels to this mount's fused.
     pub fn set_connected(&mut self, is_connected: bool) {
         if let State::Running(run) = &mut self.state {
             run.is_connected = is_connected;
@@ -324,6 +326,7 @@ impl Slot {
         }
     }
 
+    /// Ends the FUSE connection, so that every access fails while the mount stays attached.
     pub fn abort(&self) {
         self.log_error("abort", mount::abort(&self.point));
     }
@@ -341,6 +344,7 @@ impl Slot {
         })
     }
 
+    /// Logs that the mount is detached, and whether a dead mount remains at its mount point.
     pub fn log_detached(&self) {
         let left = match mount::stacked(&self.resolved) {
             Ok(1..) => ", but a dead mount is left there",
@@ -390,6 +394,7 @@ impl Slot {
         }
     }
 
+    /// Takes the FUSE device that `reserve_device` has opened for the next start of a lost mount.
     pub fn take_device(&mut self) -> Option<OwnedFd> {
         match &mut self.state {
             State::Lost { device, .. } => device.take(),

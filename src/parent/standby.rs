@@ -36,10 +36,13 @@ use std::time::{Duration, Instant};
 const RETRY: Duration = Duration::from_secs(10);
 
 impl Slot {
+    /// Whether the mount has a running fused, but no spare one that is ready to take over.
     fn lacks_standby(&self) -> bool {
         self.session().is_some_and(|it| it.standby.is_none())
     }
 
+    /// Whether requests to this mount may have to wait: its fused is starting, has no channels to
+    /// raftd or is being replaced.  A detached or dead mount keeps no request waiting.
     fn lacks_server(&self) -> bool {
         match &self.state {
             State::Running(run) => {
@@ -52,17 +55,22 @@ impl Slot {
 }
 
 impl Parent {
-    /// Whether no mount waits for a successor, or that does no harm.
+    /// Whether raftd is ready and no mount waits for a fused, so that no mount can block a path
+    /// lookup.  This is always true on a system where mounts cannot block lookups (Linux).
     pub fn has_servers(&self) -> bool {
         let has_raftd = self.ready && self.is_raftd_running();
         !blocks_lookups() || (has_raftd && !self.mounts.values().any(Slot::lacks_server))
     }
 
-    /// Whether work that can wait may look up paths now.
+    /// Whether the parent may now do work that looks up paths and could be put off.  Where a mount
+    /// can block lookups (OpenBSD), that needs all mounts to be served and no restart to be
+    /// running.
     pub fn may_look_up(&self) -> bool {
         self.has_servers() && (!blocks_lookups() || self.restart.is_none())
     }
 
+    /// Asks for a shutdown, and shortens the running hand-overs.  The shutdown looks up paths, so
+    /// `run_deferred` may delay it while a mount waits for its fused or raftd.
     pub fn request_stop(&mut self) {
         self.stop_by.get_or_insert(Instant::now() + DEFER_LIMIT);
         self.hurry_hand_over();
@@ -70,6 +78,8 @@ impl Parent {
         self.run_deferred();
     }
 
+    /// Asks for a reload after SIGHUP.  The reload looks up paths, so `run_deferred` may delay it
+    /// while a mount waits for its fused or raftd.
     pub fn request_reload(&mut self) {
         self.reload_by.get_or_insert(Instant::now() + DEFER_LIMIT);
         self.run_deferred();
@@ -83,7 +93,8 @@ impl Parent {
         deadline.filter(|_| !is_replacing && !self.is_renewing())
     }
 
-    /// Carries out a requested stop or reload, once every mount has its servers.
+    /// Carries out a requested stop or reload once no mount can block its path lookups, or when
+    /// `deferred_deadline` has passed.
     pub fn run_deferred(&mut self) {
         let is_due = |at| self.has_servers() || at <= Instant::now();
         if !self.deferred_deadline().is_some_and(is_due) {
@@ -97,7 +108,9 @@ impl Parent {
         }
     }
 
-    /// Returns the standby, or else starts a raftd although the mounts already wait for it.
+    /// Returns the standby raftd, or else starts one although the mounts already wait for it.
+    /// Their waiting requests could block that start, so each fused is told when it begins and
+    /// ends.
     pub fn next_raftd(&mut self) -> Result<Raftd, String> {
         let mut tell = |is_late| {
             let fused = self.mounts.values_mut().filter_map(Slot::fused_mut);
@@ -132,6 +145,9 @@ impl Parent {
         }
     }
 
+    /// Starts a spare fused for each running mount that has none, and a spare raftd if there is
+    /// none.  With `wait`, it blocks until each new process is confined.  It stops at the first
+    /// error.
     fn try_start_standbys(&mut self, wait: bool) -> Result<(), String> {
         for m in &self.conf.mounts {
             let session = self.mounts.get_mut(&m.id).and_then(Slot::session_mut);
