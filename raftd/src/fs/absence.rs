@@ -41,16 +41,18 @@ use crate::meta::schema::{key, ABSENT};
 use crate::meta::{MetaResult, View, WriteView};
 use common::fs::{FsError, InodeNo, SessionId};
 
-/// Whether the session is absent, or exempt from that.
+/// Whether the session has an absence record: it is absent, or is exempt from becoming absent.
 pub fn has_record(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
     Ok(v.get(&key(ABSENT, session.0))?.is_some())
 }
 
-/// Whether `ino` would be freed after its removal without regard to `session`.
+/// Whether the session's absence record says that it cannot have `ino` open.  If so, `ino` is freed
+/// after its removal without waiting for that session.
 pub fn covers(v: &View<'_>, session: SessionId, ino: InodeNo) -> MetaResult<bool> {
     Ok(inodes(v, session)?.contains(ino))
 }
 
+/// The inodes that the absent session cannot have open; empty if it is present or exempt.
 fn inodes(v: &View<'_>, session: SessionId) -> MetaResult<InodeSet> {
     Ok(v.load(&key(ABSENT, session.0), "absence")?
         .unwrap_or_default())
@@ -71,6 +73,7 @@ pub(super) fn possible_holders(
     Ok(holders)
 }
 
+/// Ends the session's absence.  A record without inodes marks an exempt session, and stays.
 pub(super) fn end(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<()> {
     if inodes(tx, session)?.is_empty() {
         Ok(())
@@ -79,12 +82,15 @@ pub(super) fn end(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<()> 
     }
 }
 
+/// Stores a record without inodes, which keeps the leader from declaring the session absent.
 pub(super) fn exempt(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<()> {
     tx.save(&key(ABSENT, session.0), &InodeSet::default(), "absence")
 }
 
 impl Execution<'_, '_> {
-    /// Records the absence of `session`.  `proposer` is that session, or None for the leader.
+    /// Records the inodes that `session` cannot have open, so that freeing them need not wait for
+    /// it. `proposer` is that session if its node stops, or None if the leader finds it down or
+    /// stalled.
     pub(super) fn begin_absence(
         &mut self,
         session: SessionId,
@@ -92,12 +98,14 @@ impl Execution<'_, '_> {
     ) -> OpResult<()> {
         let inodes = match proposer {
             Some(proposer) if proposer != session => return Err(FsError::Invalid.into()),
+            // A stopping node has no mount left, so it holds no unlinked file either.
             Some(_) => {
                 self.restart_reaping()?;
                 InodeSet::all()
             }
             None if has_record(self.tx, session)? => return Ok(()),
             None if session::session(self.tx, session)?.is_none() => return Ok(()),
+            // An unresponsive node may have any existing file open, but no future one.
             None => {
                 self.notify(Change::SessionAbsent { session });
                 delegation::unallocated(self.tx)?

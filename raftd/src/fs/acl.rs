@@ -92,6 +92,7 @@ impl Acl {
         }
     }
 
+    /// Replaces the permissions of owner, group and other with those in `mode`, as chmod(2) does.
     pub fn chmod(&mut self, mode: u32) {
         self.apply_mode(mode, |_, bits| bits);
     }

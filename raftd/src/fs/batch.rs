@@ -59,6 +59,7 @@ enum Part {
     Lock,
 }
 
+/// The part of a group in which `op` may appear; None if it cannot be in a group.
 fn part(op: &Op) -> Option<Part> {
     match op {
         Op::Write { .. } => Some(Part::Changes),
@@ -74,13 +75,14 @@ fn part(op: &Op) -> Option<Part> {
     }
 }
 
-/// Whether `next` may directly follow `op` in a group.
+/// Whether `next` may directly follow `op` in a group.  A group has any number of writes and
+/// attribute changes, then at most one unlock, then at most one lock.
 pub fn may_follow(op: &Op, next: &Op) -> bool {
     let parts = part(op).zip(part(next));
     parts.is_some_and(|(part, next)| part == Part::Changes || part < next)
 }
 
-/// Cuts the items of a group off before the first that does not belong there.
+/// Keeps the leading operations of a group that may be in a group, and in this order.
 fn valid_prefix(mut commands: Vec<Command>) -> Vec<Command> {
     let run = commands.chunk_by(|a, b| may_follow(&a.op, &b.op)).next();
     let run = run.filter(|run| run.iter().all(|cmd| part(&cmd.op).is_some()));
@@ -88,7 +90,7 @@ fn valid_prefix(mut commands: Vec<Command>) -> Vec<Command> {
     commands
 }
 
-/// Joins operations, each given with the length of its payload.
+/// Encodes operations as one `Op::Group`.  Each comes with the length of its payload.
 pub fn group<'o>(ops: impl IntoIterator<Item = (&'o Op, u32)>) -> Result<Op, postcard::Error> {
     let append = |items, (op, len)| postcard::to_extend(&(Time::default(), len, op), items);
     let items = ops.into_iter().try_fold(Vec::new(), append)?;

@@ -52,7 +52,8 @@ impl CacheScope {
         CacheScope { names, access }
     }
 
-    /// The acquisition of a write delegation stands for the operations that follow under it.
+    /// The cached names and permissions that `op` may make stale.  Acquiring a write delegation
+    /// counts as changing all of its inodes, on behalf of the operations that follow under it.
     pub fn changed_by(op: &Op) -> CacheScope {
         match op.describe() {
             Class::Mutation(edit) => CacheScope {

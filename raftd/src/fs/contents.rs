@@ -32,6 +32,7 @@ use common::fs::{
 };
 use std::ops::Range;
 
+/// Fails unless the inode is a regular file.
 pub(super) fn check_file(inode: &Inode) -> Result<(), FsError> {
     match inode.kind() {
         S_IFREG => Ok(()),
@@ -165,7 +166,8 @@ impl Execution<'_, '_> {
         Ok(self.set_backing_size(inode.file(ino), inode, new)?)
     }
 
-    /// Resizes the backing file `ino` of `inode`.  No snapshot may read what is cut off.
+    /// Resizes the backing file `ino` of `inode`, and frees the blocks beyond its new end.  The
+    /// caller must make sure that no snapshot still reads the part that is cut off.
     pub(super) fn set_backing_size(
         &mut self,
         ino: FileNo,

@@ -249,6 +249,7 @@ impl Execution<'_, '_> {
         Ok(InodeNo(number))
     }
 
+    /// Takes `count` consecutive, never used inode numbers from the superblock's counter.
     fn allocate_range(&mut self, count: u64) -> Range<u64> {
         let first = self.sup.next_ino.0;
         self.sup.next_ino.0 += count;

@@ -68,7 +68,8 @@ pub(super) fn find(v: &View<'_>, parent: InodeNo, name: &[u8]) -> MetaResult<Opt
     value.map(|value| decode(value, "dirent")).transpose()
 }
 
-/// Writes both records of an entry, replacing any with the same name and cookie.
+/// Writes both records of an entry, the one by name and the one by readdir cookie.  They replace
+/// any with the same name and cookie.
 pub(super) fn set(
     tx: &mut WriteView<'_>,
     parent: InodeNo,
@@ -137,6 +138,7 @@ pub(super) fn entries_after<'v>(
     }))
 }
 
+/// Decodes the by-cookie record of a directory entry, which is the one that readdir lists.
 pub(super) fn decode_listed(value: &[u8]) -> MetaResult<CookieRecord<'_>> {
     match postcard::take_from_bytes(value) {
         Ok((listed, [])) => Ok(listed),
@@ -151,7 +153,8 @@ fn parent_of(v: &View<'_>, dir: InodeNo) -> OpResult<InodeNo> {
     }
 }
 
-/// Whether `dir` is or lies beneath `ancestor`.  The count of all `inodes` bounds a corrupt loop.
+/// Whether `dir` is `ancestor` or lies beneath it.  `inodes` is the number of all inodes: a longer
+/// chain of parents must be a loop, and is reported as corruption.
 pub fn is_within(v: &View<'_>, dir: InodeNo, ancestor: InodeNo, inodes: u64) -> OpResult<bool> {
     let mut at = dir;
     for _ in 0..=inodes {

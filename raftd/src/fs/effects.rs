@@ -65,6 +65,7 @@ impl Reply {
         }
     }
 
+    /// Sets the generation of the inode in the reply, if the reply has attributes.
     pub(super) fn set_generation(&mut self, generation: u32) {
         if let Reply::Attr(attr) | Reply::Entry { attr, .. } | Reply::Written { attr, .. } = self {
             attr.generation = generation;
@@ -148,6 +149,7 @@ pub enum DataOp {
 }
 
 impl DataOp {
+    /// The number of the backing file that the operation creates, changes or removes.
     pub fn ino(&self) -> InodeNo {
         match self {
             DataOp::Spill { ino, .. }

@@ -67,6 +67,7 @@ impl Execution<'_, '_> {
         Ok(dir)
     }
 
+    /// Queues a notification, which the node's caches and services get if the operation succeeds.
     pub(super) fn notify(&mut self, change: Change) {
         self.effects.changes.push(change);
     }

@@ -42,10 +42,12 @@ impl Bitmap {
         self.0.iter().flat_map(|w| w.to_be_bytes()).collect()
     }
 
+    /// The number of allocated blocks.
     pub(super) fn count(self) -> u64 {
         self.0.iter().map(|w| u64::from(w.count_ones())).sum()
     }
 
+    /// Whether `block`, counted from the start of the extent, is allocated.
     pub fn has(self, block: u64) -> bool {
         let word = self.0.get((block / 64) as usize);
         word.is_some_and(|word| word >> (block % 64) & 1 == 1)
@@ -225,6 +227,7 @@ pub fn extents(
     records.map(|item| item.and_then(decode)).collect()
 }
 
+/// Decodes the key of an extent record into the backing file and the extent number.
 pub fn extent_at(key: &[u8]) -> MetaResult<(InodeNo, u64)> {
     Ok((InodeNo(number(key, 1)?), number(key, 9)?))
 }
@@ -248,8 +251,8 @@ pub fn find_hole(v: &View<'_>, ino: InodeNo, from: u64, max: usize) -> MetaResul
     search(records(v, ino, from / EXTENT_BLOCKS)?, from, max, true)
 }
 
-/// Does `find_hole` if `wants_hole`, or else `find_data`, in these extent numbers and bitmaps.  An
-/// extent without a record is a hole.
+/// Finds the first hole (`wants_hole`) or the first data at or after block `from`, in at most `max`
+/// of `records`.  Those are extent numbers with bitmaps; an extent without a record is a hole.
 pub(super) fn search<'v>(
     records: impl Iterator<Item = MetaResult<(u64, &'v [u8])>>,
     from: u64,
@@ -283,6 +286,7 @@ pub(super) fn search<'v>(
     }
 }
 
+/// Counts the allocated blocks of a backing file by reading all of its bitmaps.
 pub fn count(v: &View<'_>, ino: InodeNo) -> MetaResult<u64> {
     let all = v.range(&[], &key(EXTENT, ino.0))?;
     all.map(|item| Ok(Bitmap::decode(item?.1)?.count())).sum()

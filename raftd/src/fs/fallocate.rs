@@ -52,7 +52,8 @@ pub fn rest(what: &Fallocate) -> Option<Fallocate> {
 }
 
 impl Execution<'_, '_> {
-    /// Applies the first part of the range.  Logs from before incremental trimming do all of it.
+    /// Applies fallocate(2) to the part of the range that fits in one log entry; the proposer
+    /// submits the `rest`.  Logs from before incremental trimming apply the entire range at once.
     pub(super) fn fallocate(&mut self, ino: InodeNo, what: &Fallocate) -> OpResult<Reply> {
         let mut inode = inode::load(self.tx, ino)?;
         check_file(&inode)?;
@@ -199,6 +200,7 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
+    /// Queues the zeroing of this range of the backing file `ino`.
     fn zero(&mut self, ino: InodeNo, bytes: Range<u64>) {
         let offset = bytes.start;
         let len = bytes.end - bytes.start;

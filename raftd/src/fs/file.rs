@@ -40,6 +40,7 @@ pub type FileNo = InodeNo;
 /// delegations predict the ordinary numbers.
 pub const COPY_BIT: u64 = 1 << 62;
 
+/// Whether `ino` numbers a copy of an extent, made for a snapshot before the extent changed.
 pub fn is_copy(ino: InodeNo) -> bool {
     ino.0 & COPY_BIT != 0
 }
@@ -77,16 +78,20 @@ impl FileRecord {
         }
     }
 
+    /// The inodes that have had this backing file and are still recorded, then its current owner.
     fn into_owners(mut self) -> Vec<InodeNo> {
         self.former.extend(self.owner());
         self.former
     }
 }
 
+/// The ownership record of a backing file.  Without one, it belongs to the inode of its number.
 pub(super) fn record(v: &View<'_>, file: FileNo) -> MetaResult<Option<FileRecord>> {
     v.load(&key(FILE, file.0), "file")
 }
 
+/// Stores the ownership record of a backing file.  The record of a removed file is deleted once it
+/// lists no former owner, that is, once no snapshot shows an inode with that file.
 pub(super) fn put_record(
     tx: &mut WriteView<'_>,
     file: FileNo,
@@ -99,13 +104,15 @@ pub(super) fn put_record(
     }
 }
 
-/// Changes the state of an existing file.  Its owner becomes a former one.
+/// Changes the state of an existing backing file.  The inode that has owned it so far is recorded
+/// as a former owner, because snapshots may still show that inode with this file.
 pub(super) fn set_state(tx: &mut WriteView<'_>, file: FileNo, state: State) -> MetaResult<()> {
     let former = owners(tx, file)?;
     put_record(tx, file, &FileRecord { state, former })
 }
 
-/// Stores what `get` is to return for a file that has no owner.
+/// Stores the size, blocks and data version of a backing file that only snapshots read; None marks
+/// it as removed.  They go into the file's record if it has one, or else into a hidden inode.
 pub(super) fn put_hidden(
     tx: &mut WriteView<'_>,
     file: FileNo,
@@ -129,12 +136,14 @@ pub fn of(v: &View<'_>, ino: InodeNo) -> MetaResult<FileNo> {
     Ok(inode::get(v, ino)?.map_or(ino, |inode| inode.file(ino)))
 }
 
-/// The number of the inode record that describes the file, if one should.
+/// The inode that owns a backing file: the one in the file's record or, without a record, the one
+/// of the same number, which may not exist.  None if the record says hidden or removed.
 pub fn owner(v: &View<'_>, file: FileNo) -> MetaResult<Option<InodeNo>> {
     Ok(record(v, file)?.map_or(Some(file), |record| record.owner()))
 }
 
-/// The owned files among the first `limit` that have a record, each after its owner.
+/// Reads the first `limit` records of backing files, and returns (owner, file) for each file that
+/// an inode owns.
 pub fn owned(v: &View<'_>, limit: usize) -> MetaResult<Vec<(InodeNo, FileNo)>> {
     let mut all = Vec::new();
     for item in v.load_range(&[], &[FILE], InodeNo, "file")?.take(limit) {
@@ -149,12 +158,14 @@ pub(super) fn owners(v: &View<'_>, file: FileNo) -> MetaResult<Vec<InodeNo>> {
     Ok(record(v, file)?.map_or_else(|| vec![file], FileRecord::into_owners))
 }
 
-/// Describes a backing file by its owner, or by a hidden inode.  None if there is no such file.
+/// The inode that has the size and blocks of a backing file: its owner, or a hidden inode if only
+/// snapshots read the file.  None if there is no such file.
 pub fn get(v: &View<'_>, file: FileNo) -> MetaResult<Option<Inode>> {
     get_from(file, |key| v.get(key))
 }
 
-/// Like `get`, in the records that `read` returns.
+/// The inode that owns a backing file, or a hidden inode if only snapshots read the file; None if
+/// there is no such file.  Unlike `get`, this fetches each record by calling `read` with its key.
 pub fn get_from<T: AsRef<[u8]>>(
     file: FileNo,
     read: impl Fn(&[u8]) -> MetaResult<Option<T>>,

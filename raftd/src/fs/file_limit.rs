@@ -50,6 +50,8 @@ pub struct FileLimits {
 }
 
 impl FileLimits {
+    /// The number of local files that the log entry at `index`, the current one, has removed so
+    /// far.
     fn removed_by(&self, index: u64) -> i64 {
         i64::from(self.removed.0 == index) * self.removed.1
     }
@@ -64,6 +66,7 @@ pub fn load(v: &View<'_>) -> MetaResult<FileLimits> {
     Ok(v.load(FILE_LIMITS, "file limits")?.unwrap_or_default())
 }
 
+/// Sets or removes the highest count of local files that the disk of `node` can hold.
 pub(super) fn set(tx: &mut WriteView<'_>, node: NodeId, limit: Option<i64>) -> MetaResult<()> {
     let mut limits = load(tx)?;
     let old = limits.nodes.remove(&node);
@@ -100,6 +103,7 @@ impl Execution<'_, '_> {
     pub(super) fn count_files(&mut self) -> MetaResult<()> {
         let of = |op: &DataOp| match op {
             DataOp::Spill { .. } => 1,
+            // A copy for a snapshot always comes with a checksum file.
             DataOp::Copy { .. } => 2,
             DataOp::Remove { ino } => -1 - i64::from(is_copy(*ino)),
             DataOp::Write { .. } | DataOp::Truncate { .. } => 0,

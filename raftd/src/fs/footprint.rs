@@ -31,14 +31,15 @@ impl InodeSet {
         InodeSet::collect(v, op, true)
     }
 
-    /// Like `touched`, but moving a directory does not touch the inodes beneath it.  It is up to
-    /// the caller that an earlier move can change where the paths of a transaction lead.
+    /// The inodes that `op` would change or depend on, without those beneath a directory that it
+    /// moves.  The caller must allow for an earlier move changing where a transaction's paths lead.
     pub fn touched_directly(v: &View<'_>, op: &Op) -> MetaResult<InodeSet> {
         InodeSet::collect(v, op, false)
     }
 
-    /// The directories further up the paths of a transaction are not included: only moving a
-    /// directory can change where a path leads, and `with_subtrees` that touches all inodes.
+    /// The inodes that `op` would change or depend on.  With `with_subtrees`, moving a directory
+    /// touches all inodes.  A transaction therefore need not include the directories further up its
+    /// paths: only such a move can change where a path leads.
     fn collect(v: &View<'_>, op: &Op, with_subtrees: bool) -> MetaResult<InodeSet> {
         let transaction = match op.describe() {
             Class::ByPath(transaction) => transaction,
@@ -62,7 +63,9 @@ impl InodeSet {
         InodeSet::edited(v, op.edit(), false)
     }
 
-    /// The inodes that `edit` gives by number, and those that it finds by name.
+    /// The inodes that `edit` gives by number, and those that its names refer to.  With
+    /// `with_subtrees`, moving a directory yields all inodes, because any of them may be beneath
+    /// it.
     fn edited(v: &View<'_>, edit: Edit, with_subtrees: bool) -> MetaResult<InodeSet> {
         let named = named(v, edit)?;
         if with_subtrees && moved(edit, named).any(|entry| entry.is_dir()) {
@@ -84,7 +87,8 @@ impl Op {
         }
     }
 
-    /// Whether its proposer checks it with `may_change` before it reads under a read lease.
+    /// Whether the node that proposes this operation itself tests, with `may_change`, if it affects
+    /// a read that the node serves under its read lease.
     pub fn is_checked_by_proposer(&self) -> bool {
         self.is_self_contained() || matches!(self.edit(), Edit::Rename(..) | Edit::Link(..))
     }
@@ -130,7 +134,8 @@ pub fn named(v: &View<'_>, edit: Edit) -> MetaResult<[Option<NameRecord>; 2]> {
     Ok([next()?, next()?])
 }
 
-/// Those of the `named` entries that get another name.
+/// The entries to which a rename gives another name: its source and, in an exchange, its target
+/// too.  `named` holds those two.  Any other edit moves nothing.
 fn moved(edit: Edit, named: [Option<NameRecord>; 2]) -> impl Iterator<Item = NameRecord> {
     let count = match edit {
         Edit::Rename(_, _, exchange) => 1 + usize::from(exchange),

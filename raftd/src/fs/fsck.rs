@@ -86,7 +86,7 @@ fn for_each(
     }
 }
 
-/// Commits the changes if they take too much memory.
+/// Writes the changes so far to disk if they take too much memory.
 fn flush(meta: &Meta) -> MetaResult<()> {
     if meta.overlay_bytes() > OVERLAY_MAX && meta.freeze() {
         meta.commit_frozen()
@@ -95,7 +95,8 @@ fn flush(meta: &Meta) -> MetaResult<()> {
     }
 }
 
-/// Runs a part of the state machine outside any log entry.
+/// Runs `change` as the state machine would run an operation, but outside any log entry.  Saves the
+/// superblock afterwards, and returns the effects.
 fn execute(
     tx: &mut WriteView<'_>,
     change: impl FnOnce(&mut Execution<'_, '_>) -> MetaResult<()>,
@@ -218,6 +219,7 @@ struct DirTally {
 }
 
 impl DirTally {
+    /// The contents that the directory's inode must have to agree with its counted entries.
     fn contents(&self) -> Contents {
         Contents::Directory {
             parent: self.name.as_ref().map_or(InodeNo::ROOT, |name| name.0),
@@ -308,6 +310,7 @@ pub fn run(meta: &Meta, notes: &mut Notes, time: Time, last: InodeNo) -> MetaRes
 }
 
 impl Fsck<'_> {
+    /// Records a loss that concerns `ino`, for the report to the administrator.
     fn note(&mut self, ino: InodeNo, loss: &'static str) {
         self.notes.insert((Subject::Inode(ino), loss));
     }

@@ -42,6 +42,7 @@ pub(super) fn generation(v: &View<'_>, time: Time) -> MetaResult<u32> {
     }))
 }
 
+/// The directories into which archives were imported, oldest first, each with the source cluster.
 fn origins(v: &View<'_>) -> MetaResult<Vec<(InodeNo, ClusterId)>> {
     Ok(v.load(ORIGINS, "origins")?.unwrap_or_default())
 }
@@ -53,12 +54,14 @@ pub fn origin(v: &View<'_>, dir: InodeNo) -> MetaResult<Option<ClusterId>> {
 }
 
 impl Execution<'_, '_> {
-    /// Fails with `Busy` while an inode may have been acknowledged with generation 0 and not be
-    /// committed yet.  The entry of a session conflicts with the delegations in force anyway.
+    /// Gives the cluster its identity, unless it has one.  Inode generations derive from it, so
+    /// this fails with `Busy` while a node may have acknowledged an uncommitted inode with
+    /// generation 0.
     pub(super) fn set_cluster_id(&mut self, id: ClusterId, by: Option<SessionId>) -> OpResult<()> {
         if get(self.tx)?.is_some() {
             return Ok(());
         }
+        // If a session proposes this (`by`), another's delegation would have blocked it.
         let is_delegated = by.is_none() && !delegation::all(self.tx)?.is_empty();
         if is_delegated || !revoked::all(self.tx)?.is_empty() {
             return Err(FsError::Busy.into());
@@ -68,6 +71,8 @@ impl Execution<'_, '_> {
         Ok(self.tx.save(IDENTITY, &identity, "cluster identity")?)
     }
 
+    /// Records which cluster's archive was imported into `dir`; None deletes that record.  Also
+    /// forgets deleted directories and, beyond `ORIGINS_MAX`, the oldest ones.
     pub(super) fn set_origin(&mut self, dir: InodeNo, cluster: Option<ClusterId>) -> OpResult<()> {
         let mut all = Vec::new();
         for (ino, origin) in origins(self.tx)? {

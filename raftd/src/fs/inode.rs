@@ -145,6 +145,7 @@ impl Inode {
         }
     }
 
+    /// Whether the inode only holds data for snapshots, and is no file that a client can see.
     pub fn is_hidden(&self) -> bool {
         self.mode == 0
     }
@@ -159,6 +160,7 @@ impl Inode {
         matches!(self.contents, Contents::Backing { .. }).then(|| self.file(ino))
     }
 
+    /// The file type: the S_IFMT bits of the mode.
     pub fn kind(&self) -> u32 {
         self.mode & S_IFMT
     }
@@ -271,7 +273,8 @@ pub(super) fn linked(v: &View<'_>, ino: InodeNo) -> MetaResult<Inode> {
     get(v, ino)?.ok_or(MetaError::Corrupt("dirent"))
 }
 
-/// Stores an inode without saving a version.  An operation calls `Execution::put_inode` instead.
+/// Stores an inode without first saving its old value for snapshots.  An operation must call
+/// `Execution::put_inode` instead, which does save it.
 pub(super) fn put(
     tx: &mut WriteView<'_>,
     ino: InodeNo,
@@ -285,6 +288,8 @@ pub(super) fn put(
     }
 }
 
+/// Stores an inode record that begins with `prefix`.  Birth and generation follow the inode only if
+/// it has them, so that other records keep their older encoding.
 fn put_after(
     tx: &mut WriteView<'_>,
     key: &[u8],
@@ -298,6 +303,7 @@ fn put_after(
     }
 }
 
+/// Deletes an inode record without first saving its old value for snapshots.
 pub(super) fn delete(
     tx: &mut WriteView<'_>,
     ino: InodeNo,

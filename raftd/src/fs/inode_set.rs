@@ -71,6 +71,7 @@ impl InodeSet {
         self.0.iter().find(|range| range.end > number)
     }
 
+    /// Whether every inode of `other` is in this set.
     pub fn covers(&self, other: &InodeSet) -> bool {
         other.0.iter().all(|range| {
             let own = self.first_after(range.start);

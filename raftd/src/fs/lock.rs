@@ -77,6 +77,7 @@ impl Lock {
         self.owner.mount & LOCAL_IDS != 0 && self.range == LockRange::WHOLE_AND_FLOCK
     }
 
+    /// The class whose limit on the number of locks applies to this lock.
     fn class(&self) -> Class {
         match self.uid {
             0 if self.owner.mount & LOCAL_IDS != 0 => Class::Command,
@@ -85,6 +86,8 @@ impl Lock {
         }
     }
 
+    /// Whether this is on the guard of an SQLite database in WAL mode: a lock that mounts pass
+    /// among themselves in order of request.
     pub fn is_guard(&self) -> bool {
         self.range.is_within(&LockRange::WAL)
     }
@@ -104,6 +107,7 @@ pub struct InodeLocks {
 }
 
 impl InodeLocks {
+    /// Decodes a lock record.  The users of the locks follow it as a list, unless all are root.
     fn decode(value: &[u8]) -> MetaResult<InodeLocks> {
         let decoded = postcard::take_from_bytes::<InodeLocks>(value);
         let (mut locks, rest) = decoded.map_err(|_| MetaError::Corrupt("locks"))?;
@@ -115,6 +119,7 @@ impl InodeLocks {
         Ok(locks)
     }
 
+    /// The user of each lock: first of the held ones, then of the waiting ones.
     fn uids(&self) -> Vec<u32> {
         let all = self.held.iter().chain(&self.waiting);
         all.map(|lock| lock.uid).collect()
@@ -124,24 +129,30 @@ impl InodeLocks {
         self.held.len() + self.waiting.len()
     }
 
+    /// The first held lock that conflicts with `lock`.
     fn conflict(&self, lock: &Lock) -> Option<&Lock> {
         self.held.iter().find(|held| held.conflicts(lock))
     }
 
+    /// Whether `owner` holds a lock on any part of `range`.
     fn holds(&self, owner: LockOwner, range: LockRange) -> bool {
         self.held
             .iter()
             .any(|held| held.owner == owner && held.range.overlaps(&range))
     }
 
-    /// Whether `lock` must wait, behind `earlier` requests.  A holder of the guard skips the queue.
+    /// Whether `lock` must wait because a held lock conflicts with it.  A request for an SQLite
+    /// guard also waits for conflicts among the first `earlier` waiters, unless its owner holds the
+    /// guard.
     fn is_blocked(&self, lock: &Lock, earlier: usize) -> bool {
         let is_queued = lock.is_guard() && !self.holds(lock.owner, LockRange::WAL_GUARD);
         let mut earlier = self.waiting.iter().take(earlier);
         self.conflict(lock).is_some() || is_queued && earlier.any(|it| it.conflicts(lock))
     }
 
-    /// The holders of a guard that can give it up, each with the first request that it blocks.
+    /// The owners that should be asked to give up an SQLite guard because a request waits for it,
+    /// each with the kind of the first such request.  Only one that holds `WAL_USER` can give it
+    /// up.
     fn wanted_guards(&self) -> impl Iterator<Item = (LockOwner, LockKind)> + '_ {
         let guards = self.held.iter().filter(|held| held.is_guard());
         let guards = guards.filter(|held| self.holds(held.owner, LockRange::WAL_USER));
@@ -195,6 +206,7 @@ impl InodeLocks {
         all.map(|l| (l.owner.session, l.owner.mount)).collect()
     }
 
+    /// The keys that the waiting requests have in the index for deadlock detection.
     fn waiting_keys(&self) -> BTreeSet<Vec<u8>> {
         self.waiting.iter().map(waiting_key).collect()
     }
@@ -268,8 +280,9 @@ fn inodes(v: &View<'_>, session: SessionId, mount: Option<u64>) -> MetaResult<BT
     all.map(|item| Ok(InodeNo(number(item?.0, 17)?))).collect()
 }
 
-/// Whether a new session with `lease` takes over the locks of commands from the session `old`.
-/// With another lease, they could expire before the time that a command was promised.
+/// Whether a node's new session, with `lease`, takes over the locks of dfsctl lock and of hooks
+/// from its session `old`.  With another lease, they could expire earlier than a command was
+/// promised.
 pub fn keeps_command_locks(v: &View<'_>, old: &SessionRecord, lease: Duration) -> MetaResult<bool> {
     Ok(old.lease == lease && member::cluster_version(v)? >= COMMAND_LOCKS_SINCE)
 }
@@ -312,6 +325,8 @@ fn is_deadlock(
 }
 
 impl LockRequest {
+    /// The lock that this request describes, counted against root.  `index` is its fencing number
+    /// or, while it waits, its ticket.
     pub fn lock(&self, owner: LockOwner, index: u64) -> Lock {
         Lock {
             owner,
@@ -337,6 +352,7 @@ impl Execution<'_, '_> {
         if !request.range.is_valid() {
             return Err(FsError::Invalid.into());
         }
+        // This only checks that the inode still exists.
         inode::load(self.tx, ino)?;
         // Waiters would never contest a lock that is granted to a lapsed session.
         if is_lapsed(self.tx, owner.session)? {
@@ -351,6 +367,7 @@ impl Execution<'_, '_> {
         if !lock_limit::admits(self.tx, lock.class(), before.len(), 2)? {
             return Err(FsError::NoLocks.into());
         }
+        // A session whose lease has run out blocks no request: `contest` below takes its locks.
         let lapsed = lapsed_rivals(self.tx, &before, &lock)?;
         before.held.retain(|it| !lapsed.contains(&it.owner.session));
         let must_wait = before.is_blocked(&lock, if wait { usize::MAX } else { 0 });
@@ -398,11 +415,14 @@ impl Execution<'_, '_> {
         Ok(self.put_locks(ino, &before, &locks)?)
     }
 
+    /// Removes the waiting request with this ticket, and reports it as failed.  Fails with
+    /// `NotFound` if it no longer waits, for example because it was granted.
     pub(super) fn cancel_lock(&mut self, ino: InodeNo, ticket: u64) -> OpResult<Reply> {
         let before = get(self.tx, ino)?;
         let mut locks = before.clone();
         let at = locks.waiting.iter().position(|w| w.index == ticket);
         let waiter = locks.waiting.remove(at.ok_or(FsError::NotFound)?);
+        // Only requests for an SQLite guard queue behind other waiters, and may now proceed.
         if waiter.is_guard() {
             self.grant(&mut locks);
         }
@@ -418,6 +438,8 @@ impl Execution<'_, '_> {
         inodes.try_for_each(|ino| self.drop_file_locks(ino, is_own))
     }
 
+    /// Drops the locks and waiting requests on `ino` whose owner satisfies `of`, and grants the
+    /// requests that they have blocked.
     fn drop_file_locks(&mut self, ino: InodeNo, of: impl Fn(LockOwner) -> bool) -> MetaResult<()> {
         let before = get(self.tx, ino)?;
         let mut locks = before.clone();
@@ -427,8 +449,8 @@ impl Execution<'_, '_> {
         self.put_locks(ino, &before, &locks)
     }
 
-    /// Moves the locks and waiting requests of commands to the session that this entry starts with
-    /// `lease`, if it keeps them.
+    /// Moves the locks and waiting requests of dfsctl lock and of hooks, whose commands can outlive
+    /// dfsd, from the session `from` to the one that this entry starts, if `keeps_command_locks`.
     pub(super) fn pass_command_locks(
         &mut self,
         from: SessionId,
@@ -479,6 +501,7 @@ impl Execution<'_, '_> {
     }
 
     /// Saves the locks of an inode, and updates the lock count and the indexes by mount and waiter.
+    /// Also asks the holders of SQLite guards that block a request to give them up.
     fn put_locks(&mut self, ino: InodeNo, before: &InodeLocks, now: &InodeLocks) -> MetaResult<()> {
         if before == now {
             return Ok(());

@@ -61,6 +61,7 @@ pub(super) fn update(tx: &mut WriteView<'_>, before: &[u32], now: &[u32]) -> Met
     let mut changes = BTreeMap::new();
     for (uids, sign) in [(before, -1), (now, 1)] {
         for run in uids.chunk_by(u32::eq) {
+            // Root has no count of its own: its locks are only in the total.
             if let Some(uid @ 1..) = run.first() {
                 *changes.entry(*uid).or_insert(0) += sign * run.len() as i64;
             }
@@ -80,6 +81,7 @@ fn count(v: &View<'_>, key: &[u8]) -> MetaResult<u64> {
     Ok(v.load(key, "number of locks")?.unwrap_or(0))
 }
 
+/// Adds `change` to the lock counter at `key`.  A counter of 0 has no record.
 fn add(tx: &mut WriteView<'_>, key: &[u8], change: i64) -> MetaResult<()> {
     if change == 0 {
         return Ok(());

@@ -197,6 +197,7 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
+    /// Whether `node` is leaving the cluster or has been removed.
     pub(super) fn has_departed(&self, node: NodeId) -> MetaResult<bool> {
         Ok(get(self.tx, node)?.is_some_and(|member| matches!(member.role, Leaving | Removed)))
     }
@@ -227,6 +228,7 @@ impl Execution<'_, '_> {
     /// Ends the sessions of a removed member and drops its space limits.  Its data directory, with
     /// the ID `store`, is recorded as replaced, so that peers refuse it from now on.
     fn retire_member(&mut self, node: NodeId, store: u64) -> MetaResult<()> {
+        // `false` leaves the release of its unlinked files to the background pass.
         self.end_sessions(node, false)?;
         overwrite::set(self.tx, node, None)?;
         file_limit::set(self.tx, node, None)?;
@@ -270,6 +272,8 @@ impl Execution<'_, '_> {
         self.tx.save(&key(RECOVERY, last), &recovery, "recovery")
     }
 
+    /// Stores and announces a row of the member table.  The unused join tokens that a leaving or
+    /// removed member has issued are revoked.
     fn save_member(
         &mut self,
         node: NodeId,

@@ -23,12 +23,12 @@ use crate::meta::schema::MINFREE;
 use crate::meta::{MetaResult, View, WriteView};
 use common::fs::{MinFree, BLOCK};
 
-/// None if nothing is reserved.
+/// The space and inodes that are reserved for root; None if nothing is reserved.
 pub fn get(v: &View<'_>) -> MetaResult<Option<MinFree>> {
     v.load(MINFREE, "minfree")
 }
 
-/// Changes the amounts that are given.
+/// Sets the bytes and inodes that are reserved for root.  None leaves an amount unchanged.
 pub(super) fn set(
     tx: &mut WriteView<'_>,
     bytes: Option<u64>,
@@ -41,7 +41,8 @@ pub(super) fn set(
     }
 }
 
-/// `sup` without the reserved part of its capacity.
+/// Returns `sup` with its capacity reduced by the reserve for root.  A reserved inode also reserves
+/// one block, because data and metadata share the disks.
 pub fn subtract(v: &View<'_>, mut sup: Superblock) -> MetaResult<Superblock> {
     if let (Some(capacity), Some(MinFree { bytes, inodes })) = (&mut sup.capacity, get(v)?) {
         let bytes = bytes.saturating_add(inodes.saturating_mul(BLOCK));
@@ -57,6 +58,7 @@ pub(super) fn user_capacity(v: &View<'_>, sup: Superblock) -> MetaResult<Option<
     let (Some(mut capacity), Some((bytes, records))) = (reduced.capacity, reduced.free()) else {
         return Ok(None);
     };
+    // While there is a reserve, users get no more inodes than they have free blocks.
     if reduced != sup {
         capacity.inodes -= records.saturating_sub(bytes / BLOCK);
     }

@@ -35,6 +35,8 @@ const S_IFBLK: u32 = 0o060000;
 const S_IFSOCK: u32 = 0o140000;
 
 impl Execution<'_, '_> {
+    /// Applies open(2) with O_CREAT: creates an empty file or, unless `excl` (O_EXCL) is set,
+    /// returns the existing one.
     pub(super) fn create(
         &mut self,
         parent: InodeNo,
@@ -248,6 +250,8 @@ impl Execution<'_, '_> {
             return Err(FsError::NotOwner.into());
         }
         let mut dir = self.check_vacant(parent, name)?;
+        // A file without a name may get one only if it is from O_TMPFILE and has never had one.
+        // The test also clears that flag.
         let is_linkable = |birth: &mut Birth| std::mem::take(&mut birth.is_linkable);
         if !inode.birth.as_mut().is_some_and(is_linkable) && inode.nlink == 0 {
             return Err(FsError::NotFound.into());
@@ -314,6 +318,7 @@ impl Execution<'_, '_> {
     }
 }
 
+/// The contents of a new, empty directory in `parent`.
 pub(super) fn directory(parent: InodeNo) -> Contents {
     Contents::Directory {
         parent,
@@ -334,7 +339,8 @@ fn created(attr: Attr) -> Reply {
     }
 }
 
-/// Fails unless the inode is an empty directory if `wants_dir` is set, and otherwise no directory.
+/// Fails unless the inode has the right type for its removal: an empty directory if `wants_dir` is
+/// set, as for rmdir(2), and otherwise anything but a directory.
 pub(super) fn check_removable(inode: &Inode, wants_dir: bool) -> Result<(), FsError> {
     match (wants_dir, &inode.contents) {
         (false, _) if inode.is_dir() => Err(FsError::IsDir),

@@ -24,7 +24,7 @@ use common::conf::{is_cluster_name, NODE_RANGE};
 use common::fs::{FsError, NodeId};
 use std::collections::BTreeMap;
 
-/// Empty if the node has no name.
+/// The name of a node; empty if it has none.
 pub fn get(v: &View<'_>, node: NodeId) -> MetaResult<String> {
     let name: Option<String> = v.load(&key(NODE_NAME, node.0), "node name")?;
     Ok(name.unwrap_or_default())
@@ -35,7 +35,8 @@ pub fn list(v: &View<'_>) -> MetaResult<BTreeMap<NodeId, String>> {
         .collect()
 }
 
-/// Checks only the length and the characters: the reserved words may differ between releases.
+/// Sets the name of a node; an empty name removes it.  Reserved words are not refused here, because
+/// they may differ between releases, and all nodes must get the same result.
 pub(super) fn set(tx: &mut WriteView<'_>, node: NodeId, name: &str) -> OpResult<()> {
     let key = key(NODE_NAME, node.0);
     if name.is_empty() {

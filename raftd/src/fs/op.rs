@@ -67,7 +67,8 @@ impl Origin {
         self.acked & Origin::UNPRIVILEGED != 0
     }
 
-    /// `acked` without the flag.
+    /// The sequence number up to which the session has received its replies: `acked` without the
+    /// `UNPRIVILEGED` flag.
     pub fn acked_seq(&self) -> u64 {
         self.acked & !Origin::UNPRIVILEGED
     }
@@ -555,6 +556,7 @@ pub enum WriteAt {
 }
 
 impl WriteAt {
+    /// Whether the write is an append.
     pub fn is_end(self) -> bool {
         !matches!(self, WriteAt::Offset(_))
     }

@@ -44,7 +44,7 @@ pub fn page(v: &View<'_>, first: InodeNo, max: usize) -> MetaResult<Vec<Orphan>>
     orphans.take(max).collect()
 }
 
-/// The holders of `ino`, if it is an orphan.
+/// The sessions that may still have the unlinked inode `ino` open; None if it is no orphan.
 pub fn holders(v: &View<'_>, ino: InodeNo) -> MetaResult<Option<Vec<SessionId>>> {
     v.load(&key(ORPHAN, ino.0), "orphan")
 }

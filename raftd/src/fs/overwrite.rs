@@ -37,6 +37,7 @@ pub struct OverwriteLimits {
 }
 
 impl OverwriteLimits {
+    /// The count of written blocks up to which `node` accepts overwrites; None if it has no limit.
     pub fn of(&self, node: NodeId) -> Option<u64> {
         let found = self.nodes.iter().find(|(id, _)| *id == node);
         found.map(|(_, limit)| *limit)

@@ -107,6 +107,7 @@ impl<'a, F: FnMut()> Search<'a, F> {
         self.paths(files)
     }
 
+    /// The absolute paths of `inodes`.  Files whose name this search has not found are left out.
     fn paths(&mut self, inodes: &BTreeSet<InodeNo>) -> Paths {
         let path = |ino: &InodeNo| Some((*ino, self.path(*ino)?));
         inodes.iter().filter_map(path).collect()
@@ -135,6 +136,8 @@ impl<'a, F: FnMut()> Search<'a, F> {
         None
     }
 
+    /// Scans the directory entries with this key prefix and remembers the names of `wanted` inodes.
+    /// Stops as soon as each has a name, and calls `pause` after each batch.
     fn add_links(&mut self, prefix: &[u8], wanted: &BTreeSet<InodeNo>) {
         let mut batches = scan(self.meta, prefix, wanted);
         for ino in wanted {

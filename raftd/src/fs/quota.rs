@@ -242,6 +242,8 @@ impl Execution<'_, '_> {
         Ok(Reply::Done)
     }
 
+    /// Removes the quota at directory `ino`; on the root, the global limits.  Fails with `NotFound`
+    /// if another directory has no quota of its own.
     pub(super) fn drop_quota(&mut self, ino: InodeNo) -> OpResult<Reply> {
         if ino == InodeNo::ROOT {
             self.sup.limit = QuotaLimit::default();
@@ -323,6 +325,7 @@ impl Execution<'_, '_> {
         self.set_counting(tree, true)
     }
 
+    /// Records whether the scan of the files that predate the quota `tree` is still unfinished.
     fn set_counting(&mut self, tree: TreeNo, counting: bool) -> MetaResult<()> {
         match get(self.tx, tree)? {
             Some(quota) if quota.counting != counting => {

@@ -26,6 +26,7 @@ use crate::meta::{MetaResult, View};
 use common::fs::TreeNo;
 use std::collections::BTreeMap;
 
+/// Whether a usage counter was found to be wrong, so that the leader should propose a recount.
 pub fn is_due(v: &View<'_>) -> MetaResult<bool> {
     Ok(v.get(MISCOUNTED)?.is_some())
 }

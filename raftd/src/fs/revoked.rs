@@ -35,10 +35,13 @@ pub fn all(v: &View<'_>) -> MetaResult<Vec<Delegation>> {
     Ok(v.load(REVOKED, "revoked delegations")?.unwrap_or_default())
 }
 
+/// Keeps a revoked delegation on record, so that operations acknowledged under it can still apply.
 pub fn add(tx: &mut WriteView<'_>, delegation: Delegation) -> MetaResult<()> {
     update(tx, |all| all.push(delegation))
 }
 
+/// Forgets the session's revoked delegation, if any.  Operations that were acknowledged under it
+/// can then no longer be applied.
 pub fn remove(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<()> {
     update(tx, |all| all.retain(|d| d.session != session))
 }

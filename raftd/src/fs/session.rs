@@ -100,6 +100,7 @@ pub(super) fn admit(v: &View<'_>, origin: &Origin) -> MetaResult<Result<SessionR
     Ok(Ok(session))
 }
 
+/// Decodes a stored reply.  The generation of its inode follows it, unless that is 0.
 fn decode_outcome(value: &[u8]) -> MetaResult<Outcome> {
     let decoded = postcard::take_from_bytes::<Outcome>(value);
     let (mut outcome, rest) = decoded.map_err(|_| MetaError::Corrupt("reply"))?;
@@ -151,6 +152,8 @@ pub(super) fn reinstate(tx: &mut WriteView<'_>, session: SessionId) -> MetaResul
 
 impl Execution<'_, '_> {
     /// Starts a session and ends the node's earlier ones.  `nonce` increases with each raftd start.
+    /// `release_now`, set only in older logs, releases their unlinked files here, not in the
+    /// background.
     pub(super) fn start_session(
         &mut self,
         node: NodeId,

@@ -91,6 +91,7 @@ impl Execution<'_, '_> {
         Ok(Reply::Done)
     }
 
+    /// Resolves a requested time.  "Now" is the time of the log entry, so that all nodes agree.
     fn at(&self, time: SetTime) -> Time {
         match time {
             SetTime::Now => self.time,

@@ -62,7 +62,8 @@ pub fn abandoned(v: &View<'_>) -> MetaResult<Vec<InodeNo>> {
 }
 
 impl Execution<'_, '_> {
-    /// Lists `dir` if its new subdirectory `name` shows it to be a staging directory.
+    /// Adds `dir` to the list of staging directories if its new subdirectory `name` has the same
+    /// name as `dir` itself, which is how dfsctl import marks them.
     pub(super) fn note_staging(&mut self, dir: InodeNo, name: &[u8]) -> MetaResult<()> {
         // A speculative list would hide what other nodes add meanwhile.
         if !name.starts_with(IMPORT_PREFIX.as_bytes())

@@ -143,13 +143,14 @@ impl Superblock {
         self.used_inodes.saturating_add(self.extra_records) / REMOVALS_PER_RECORD
     }
 
-    /// Whether inode numbers leave room for the slot of a snapshot.  Only a salvage can have raised
-    /// them too far.
+    /// Whether the high bits of all inode numbers are free for the slot number that tells snapshots
+    /// apart.  Only a salvage can have raised the numbers too far.
     pub fn fits_slots(&self) -> bool {
         common::snapshot::split_ino(self.next_ino).0 == 0
     }
 
-    /// The `removal_reserve` while a snapshot exists, else 0.
+    /// The metadata records that are kept free so that removing files cannot fail: the
+    /// `removal_reserve` while a snapshot exists, else 0.
     pub fn set_aside(&self) -> u64 {
         self.snapshots.newest.map_or(0, |_| self.removal_reserve())
     }
@@ -224,6 +225,7 @@ impl QuotaLimit {
         Ok(())
     }
 
+    /// Changes the limits that are given.
     pub(super) fn set(&mut self, bytes: Option<u64>, inodes: Option<u64>) {
         self.bytes = bytes.unwrap_or(self.bytes);
         self.inodes = inodes.unwrap_or(self.inodes);

@@ -50,6 +50,7 @@ pub(super) fn load(v: &View<'_>, token: &TokenHash) -> OpResult<TokenRecord> {
     Ok(record.ok_or(FsError::NotFound)?)
 }
 
+/// Which node the token's user is to replace, and whether the token was revoked.
 pub fn note(v: &View<'_>, token: &TokenHash) -> MetaResult<TokenNote> {
     let note = v.load(&key(TOKEN_NOTE, token), "token")?;
     Ok(note.unwrap_or_default())
@@ -103,6 +104,8 @@ impl Execution<'_, '_> {
         self.tx.save(&key(TOKEN_NOTE, token), &note, "token")
     }
 
+    /// Stores a join token together with its `issuer`, so that it can be revoked when that node
+    /// leaves or replaces its key.  With `replaces`, it is for the successor of that removed node.
     pub(super) fn issue_token(
         &mut self,
         token: &TokenHash,

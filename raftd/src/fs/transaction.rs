@@ -86,7 +86,8 @@ pub fn step_edits<'t>(v: &View<'_>, transaction: &'t Transaction) -> MetaResult<
     Ok(edits)
 }
 
-/// Like `locate`, for a path to change: its directory must exist.
+/// Resolves a path that a step is to change.  Its last component need not exist, but must be a
+/// valid name in an existing directory.
 fn target<'p>(v: &View<'_>, path: &'p TreePath) -> OpResult<Place<'p>> {
     let place = locate(v, path)?;
     check_name(place.name)?;
@@ -97,7 +98,7 @@ fn target<'p>(v: &View<'_>, path: &'p TreePath) -> OpResult<Place<'p>> {
     }
 }
 
-/// The version of what the located path names, if anything.
+/// The inode number and data version of the file at a resolved path; None if it does not exist.
 fn version(v: &View<'_>, place: &Place<'_>) -> MetaResult<Option<Version>> {
     let ino = match place.entry {
         Some(entry) if place.is_last => entry.ino,
@@ -162,6 +163,7 @@ impl Execution<'_, '_> {
         Ok(Reply::Done)
     }
 
+    /// Executes one step of a transaction, without permission checks.
     fn step(&mut self, step: &Step) -> OpResult<Reply> {
         let check = &PermCheck::Kernel;
         match step {
@@ -199,7 +201,8 @@ impl Execution<'_, '_> {
         }
     }
 
-    /// Links a staged file.  It takes the mode, owner and access ACL of a file that it replaces.
+    /// Gives a staged file, which is filled but has no name yet, the name at `place`.  It takes the
+    /// mode, owner and access ACL of a file that it replaces, unless `access` specifies others.
     fn put(&mut self, place: Place<'_>, staged: Version, access: &Access) -> OpResult<Reply> {
         let parent = place.dir;
         let name = place.name;

@@ -38,6 +38,8 @@ impl<K: AsRef<[u8]>> VersionedKey<K> {
         v.get(self.0.as_ref())
     }
 
+    /// The raw key.  The unused argument proves that the caller may write the record without saving
+    /// its old value for snapshots.
     pub fn bytes(&self, _: impl RawAccess) -> &[u8] {
         self.0.as_ref()
     }

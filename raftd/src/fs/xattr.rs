@@ -64,6 +64,7 @@ fn names(v: &View<'_>, ino: InodeNo) -> MetaResult<Vec<Vec<u8>>> {
         .collect()
 }
 
+/// The bytes that one attribute adds to `Inode::xattrs`.
 fn cost(name: &[u8], value: &[u8]) -> u32 {
     (name.len() + value.len()) as u32
 }
@@ -139,6 +140,7 @@ impl Execution<'_, '_> {
         self.finish_xattr_change(ino, inode)
     }
 
+    /// Saves the inode with a new ctime, reports the change, and replies with its attributes.
     fn finish_xattr_change(&mut self, ino: InodeNo, mut inode: Inode) -> OpResult<Reply> {
         inode.ctime = self.time;
         self.put_inode(ino, &inode)?;
@@ -282,7 +284,8 @@ impl Execution<'_, '_> {
         }
     }
 
-    /// Like `inherit`, for a file that already exists.  The caller saves the inode.
+    /// Gives an existing file the access ACL and mode that it would get if it were created in
+    /// `dir`. The caller saves the inode.
     pub(super) fn inherit_acl(
         &mut self,
         parent: InodeNo,
@@ -344,6 +347,7 @@ fn check_owner(namespace: Namespace, inode: &Inode, check: &PermCheck) -> Result
     }
 }
 
+/// Decodes and validates an ACL that a client wants to set.
 fn acl(value: &[u8]) -> Result<Acl, FsError> {
     if value.len() > ACL_SIZE_MAX {
         return Err(FsError::TooLong);

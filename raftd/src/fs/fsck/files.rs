@@ -58,7 +58,8 @@ pub fn set_file(
     put_inode(tx, ino, &inode)
 }
 
-/// Deletes the inode of a backing file.  `run` later deletes the records that refer to it.
+/// Deletes the inode that owns a backing file, or marks an ownerless file as removed.  `fsck::run`
+/// later deletes the records that refer to it.
 pub fn remove(tx: &mut WriteView<'_>, file: FileNo) -> MetaResult<()> {
     match file::owner(tx, file)? {
         Some(ino) => inode::delete(tx, ino, Repair),

@@ -72,8 +72,8 @@ pub fn remove_all(meta: &Meta) -> MetaResult<Vec<InodeNo>> {
     Ok(hidden)
 }
 
-/// Ends all sessions, and with them the pins and the orphans.  Orphans that a snapshot has become
-/// hidden.  Returns the inodes whose backing files are no longer needed.
+/// Ends all sessions, which frees their snapshot pins and the unlinked files that they held open. A
+/// file that a snapshot has is kept as a hidden inode.  Returns the backing files to delete.
 pub fn end_sessions(meta: &Meta) -> MetaResult<Vec<InodeNo>> {
     for_each(meta, &[SESSION], |key, _| meta.write().delete(key))?;
     let orphans = orphan::list(&meta.read())?;
@@ -108,6 +108,7 @@ pub fn remove(meta: &Meta, ids: &BTreeSet<u64>) -> MetaResult<Vec<InodeNo>> {
     Ok(dead)
 }
 
+/// The backing files that `effects` asks to remove.
 fn removed(effects: Effects) -> impl Iterator<Item = InodeNo> {
     effects.data.into_iter().filter_map(|op| match op {
         DataOp::Remove { ino } => Some(ino),
@@ -175,13 +176,13 @@ fn shows_blocks(tree: &Tree<'_, '_>, ino: InodeNo, offsets: &[u64]) -> Result<bo
     Ok(false)
 }
 
-/// Whether the state machine has assigned the number of this copy.
+/// Whether the counter of snapshot copies has already passed the number of this copy.
 pub fn is_assigned(v: &View<'_>, copy: InodeNo) -> MetaResult<bool> {
     let copies = superblock::find(v)?.map_or(0, |sup| sup.snapshots.copies);
     Ok(copy_number(copy) < copies)
 }
 
-/// Makes sure that no later copy gets the number of this one, or a lower one.
+/// Raises the counter of snapshot copies past `copy`, so that no later copy gets its number.
 pub fn reserve(meta: &Meta, copy: InodeNo) -> MetaResult<()> {
     let mut tx = meta.write();
     let mut sup = superblock::load(&tx)?;

@@ -58,6 +58,7 @@ const DISPLACED_SINCE: u16 = 19;
 const RELEASED: u8 = 1;
 const DISPLACED: u8 = 2;
 
+/// Whether the session's lease has run out and was not renewed, so that others may take its locks.
 pub fn is_lapsed(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
     Ok(v.get(&key(LAPSED, session.0))?.is_some())
 }
@@ -99,7 +100,8 @@ pub fn is_displaced(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
     Ok(false)
 }
 
-/// Whether a rival can fence the session at any moment, so that it must acknowledge nothing early.
+/// Whether the session has lost a lock and not yet confirmed that.  Another session's request for
+/// that lock would make all its changes fail, so it must acknowledge none before the commit.
 pub fn may_be_displaced(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
     Ok(has_lost(v, session)? && member::cluster_version(v)? >= DISPLACED_SINCE)
 }
@@ -158,6 +160,9 @@ fn with_databases(
 }
 
 impl Execution<'_, '_> {
+    /// Records that the session's lease has run out, and fails its waiting requests.  It loses its
+    /// locks on the files where dfsctl or a hook holds one, or a request waits for one; if it is
+    /// evicted, on all files.
     pub(in crate::fs) fn lapse_lease(&mut self, session: SessionId) -> MetaResult<()> {
         if session::session(self.tx, session)?.is_none() {
             return Ok(());
@@ -195,6 +200,8 @@ impl Execution<'_, '_> {
         }
     }
 
+    /// Clears the record that the session's lease has run out.  It keeps the locks that it still
+    /// has.
     pub(in crate::fs) fn end_lapse(&mut self, session: SessionId) -> MetaResult<()> {
         if is_lapsed(self.tx, session)? {
             self.tx.delete(&key(LAPSED, session.0))
@@ -203,7 +210,8 @@ impl Execution<'_, '_> {
         }
     }
 
-    /// Takes the locks on `ino` from the lapsed sessions that would block `wanted`.
+    /// Takes the locks on `ino` from the sessions whose lease has run out and that would block
+    /// `wanted`.  Then fences all other sessions that have lost locks on `ino`; see `displace`.
     pub(in crate::fs) fn contest(&mut self, ino: InodeNo, wanted: &Lock) -> MetaResult<()> {
         for session in lapsed_rivals(self.tx, &get(self.tx, ino)?, wanted)? {
             self.expire(session, BTreeSet::from([ino]))?;
@@ -211,8 +219,11 @@ impl Execution<'_, '_> {
         self.displace(ino, wanted)
     }
 
-    /// Fences the other sessions that have lost locks on `ino`, for which `rival` is a request.
+    /// Notes that `rival` wants a lock on `ino`.  All changes by other sessions that have lost
+    /// locks there then fail until they confirm the loss, because their programs may still rely on
+    /// the locks.
     pub(super) fn displace(&mut self, ino: InodeNo, rival: &Lock) -> MetaResult<()> {
+        // The lock of a running program guards no data.
         if rival.range == LockRange::EXEC {
             return Ok(());
         }
@@ -228,6 +239,7 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
+    /// Takes all locks from the session if its lease has run out.
     pub(in crate::fs) fn expire_if_lapsed(&mut self, session: SessionId) -> MetaResult<()> {
         if is_lapsed(self.tx, session)? {
             self.expire_locks(session)
@@ -236,11 +248,14 @@ impl Execution<'_, '_> {
         }
     }
 
+    /// Takes all locks from the session and records them as lost, which fences its later writes.
     pub(in crate::fs) fn expire_locks(&mut self, session: SessionId) -> MetaResult<()> {
         self.expire(session, inodes(self.tx, session, None)?)
     }
 
-    /// Drops the session's locks on `files`, and fails its waiting requests there.
+    /// Drops the session's locks on `files` and on the other files of their SQLite databases, and
+    /// fails its waiting requests there.  Records each loss, which fences the session until it
+    /// confirms it.
     fn expire(&mut self, session: SessionId, files: BTreeSet<InodeNo>) -> MetaResult<()> {
         // Uncommitted writes made under the locks must not be applied after those of the next holder.
         revoked::remove(self.tx, session)?;
@@ -276,8 +291,9 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
-    /// Ends the locks of `from` as lost by the session that this entry starts, whose mounts may be the
-    /// same, as after a resync.  Returns whether that session has got any record.
+    /// Ends the locks of the session `from`, and records them as lost by the session that this
+    /// entry starts, which may serve the same mounts, as after a resync.  Returns whether there is
+    /// any loss.
     pub(in crate::fs) fn pass_losses(&mut self, from: SessionId) -> MetaResult<bool> {
         if member::cluster_version(self.tx)? < DISPLACED_SINCE {
             return Ok(false);
@@ -298,7 +314,7 @@ impl Execution<'_, '_> {
         self.tx.delete_prefix(&key(FENCED, session.0))
     }
 
-    /// Like `reset_locks`, for one file.
+    /// Drops the session's locks on `ino`, and deletes the record that it has lost locks there.
     pub(in crate::fs) fn reset_file_locks(
         &mut self,
         session: SessionId,

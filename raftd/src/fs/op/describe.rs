@@ -51,6 +51,8 @@ pub enum Class<'a> {
 }
 
 impl Op {
+    /// Classifies the operation by what it changes and which reads must see it.  Delegations, read
+    /// leases and cache invalidation use this instead of matching on each operation.
     #[rustfmt::skip]
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     pub fn describe(&self) -> Class<'_> {
@@ -116,7 +118,9 @@ impl Op {
         }
     }
 
-    /// `Nothing` for a transaction (see `footprint::edits`) and for a batch (see `batch::ops`).
+    /// The names or the inode that the operation changes.  `Nothing` if it changes no file, and
+    /// also for a transaction (see `footprint::edits`) and a batch (see `batch::ops`), which have
+    /// several.
     pub fn edit(&self) -> Edit<'_> {
         match self.describe() {
             Mutation(edit) => edit,

@@ -42,8 +42,8 @@ struct Intact {
     now: Inode,
 }
 
-/// The backing file of `source` in snapshot `id`, unless its data has changed, or another snapshot
-/// reads more of it.
+/// The backing file that `source` has in snapshot `id`, if a restore could use it without copying.
+/// None if its data has changed since, or if another snapshot reads more of the file.
 fn find_intact(v: &View<'_>, id: u64, source: InodeNo) -> OpResult<Option<Intact>> {
     let then = Tree::open(v, id)?.inode(source)?;
     let (Some(file), size) = (then.backing(source), then.size()) else {
@@ -58,7 +58,8 @@ fn find_intact(v: &View<'_>, id: u64, source: InodeNo) -> OpResult<Option<Intact
     Ok(is_intact.then_some(Intact { file, size, now }))
 }
 
-/// Whether snapshot `id` reads a version of an extent in the first `size` bytes of the file.
+/// Whether any extent in the first `size` bytes of the file has changed since snapshot `id`, so
+/// that the snapshot reads a saved version of it.
 fn is_overwritten(v: &View<'_>, file: FileNo, size: u64, id: u64) -> MetaResult<bool> {
     let has_version = |table: &[u8]| -> MetaResult<bool> {
         let prefix = [table, &key(EXTENT, file.0)].concat();
@@ -78,7 +79,8 @@ fn is_overwritten(v: &View<'_>, file: FileNo, size: u64, id: u64) -> MetaResult<
     Ok(false)
 }
 
-/// The owner of the data of `source` in snapshot `id`; None if a restore must copy it.
+/// Who now has the unchanged backing file that `source` has in snapshot `id`: only snapshots, an
+/// unlinked file or a live file.  None if a restore must copy the data.
 pub fn data_owner(v: &View<'_>, id: u64, source: InodeNo) -> OpResult<Option<DataOwner>> {
     let Some(Intact { file, size, now }) = find_intact(v, id, source)? else {
         return Ok(None);
@@ -92,8 +94,9 @@ pub fn data_owner(v: &View<'_>, id: u64, source: InodeNo) -> OpResult<Option<Dat
 }
 
 impl Execution<'_, '_> {
-    /// Empties `inode` by giving it a new backing file, if truncating the old one would need a
-    /// copy.  Returns whether it has done so.  The caller saves the inode.
+    /// Truncates `inode` to 0 by leaving its backing file to the snapshots and giving it a new one,
+    /// if that saves copying data for them.  Returns whether it has done so.  The caller saves the
+    /// inode.
     pub(in crate::fs) fn leave_file(&mut self, ino: InodeNo, inode: &mut Inode) -> OpResult<bool> {
         let old = inode.file(ino);
         if self.options.is_speculative
@@ -118,7 +121,9 @@ impl Execution<'_, '_> {
         Ok(true)
     }
 
-    /// Quotas are charged but not checked: the file that this one is to replace still counts.
+    /// Restores a file without copying: gives the empty file `ino` the backing file that `source`
+    /// has in snapshot `id`.  Fails with `Busy` unless that is unchanged and only snapshots have
+    /// it.
     pub(in crate::fs) fn adopt_file(
         &mut self,
         ino: InodeNo,
@@ -137,6 +142,7 @@ impl Execution<'_, '_> {
         }
         file::set_state(self.tx, file, State::Owned(ino))?;
         self.sup.used_blocks += now.contents_blocks();
+        // The quota is charged but not checked: the file that this one is to replace still counts.
         self.charge(inode.tree, now.contents_blocks() as i64, 0)?;
         inode.other_file = Some(file);
         inode.contents = now.contents;

@@ -46,6 +46,8 @@ pub struct AdvanceCopies {
 }
 
 impl AdvanceCopies {
+    /// Adds these extent numbers to `changed`, which stays sorted and merged.  Beyond `RANGES_MAX`
+    /// ranges, the smallest gap counts as changed too, which only keeps some needless copies.
     fn note_change(&mut self, extents: Range<u64>) {
         if extents.is_empty() {
             return;
@@ -66,7 +68,8 @@ impl AdvanceCopies {
     }
 }
 
-/// The files that have advance copies, or have had them recently.
+/// The backing files whose extents were recently copied for snapshots in advance of a truncation or
+/// fallocate.  If that operation has failed, `Op::FreeCopies` frees the copies.
 pub fn advance_copies(v: &View<'_>) -> MetaResult<Vec<(InodeNo, AdvanceCopies)>> {
     v.load_range(&[], &[ADVANCE_COPIES], InodeNo, "advance copies")?
         .collect()
@@ -81,7 +84,9 @@ fn load(v: &View<'_>, ino: InodeNo) -> MetaResult<Option<AdvanceCopies>> {
 }
 
 impl Execution<'_, '_> {
-    /// To be called before each step makes its copies, the first of which gets the inode `next`.
+    /// Records that this entry copies extents of the backing file `ino` in advance, so that
+    /// unneeded copies can be freed later.  Call it before making them; `next` is the number of the
+    /// first.
     pub(super) fn note_advance_copies(&mut self, ino: InodeNo, next: InodeNo) -> MetaResult<()> {
         if cluster_version(self.tx)? < super::HOLDS_SINCE {
             return Ok(());
@@ -97,7 +102,8 @@ impl Execution<'_, '_> {
         self.put_advance_copies(ino, &record)
     }
 
-    /// To be called for each change to the data of a file while a snapshot exists.
+    /// Records which extents `change` touches if the file has advance copies, because those copies
+    /// must not be freed.  Call it for each change to the data of a file while a snapshot exists.
     pub(super) fn note_change(&mut self, ino: InodeNo, change: &Overwrite) -> MetaResult<()> {
         let Some(mut record) = load(self.tx, ino)? else {
             return Ok(());
@@ -111,6 +117,8 @@ impl Execution<'_, '_> {
         self.put_advance_copies(ino, &record)
     }
 
+    /// Frees the advance copies of those extents of the backing file `ino` that have not changed,
+    /// so that snapshots read the file itself again.  Each call examines the next `STEP` extents.
     pub(in crate::fs) fn free_copies(&mut self, ino: InodeNo) -> MetaResult<()> {
         let Some(mut record) = load(self.tx, ino)? else {
             return Ok(());

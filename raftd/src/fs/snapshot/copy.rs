@@ -46,7 +46,7 @@ pub(in crate::fs) struct Copies {
 }
 
 impl Copies {
-    /// The numbers of files and of data blocks that they take.
+    /// The numbers of files and of data blocks that the planned copies take.  A hole takes neither.
     fn size(&self) -> (u64, u64) {
         let sizes = self.extents.iter().map(|extent| extent.bitmap.count());
         (sizes.clone().filter(|n| *n > 0).count() as u64, sizes.sum())
@@ -60,8 +60,8 @@ struct OldExtent {
     bitmap: Bitmap,
 }
 
-/// The end of the part of `bytes` that one `Op::CopyExtents` can handle, if clearing `bytes` needs
-/// more copies than that.
+/// The offset at which the first `Op::CopyExtents` must stop, if zeroing or cutting off `bytes`
+/// needs more copies for snapshots than one log entry may make.  None if it needs no more.
 pub fn next_to_copy(v: &View<'_>, ino: InodeNo, bytes: Range<u64>) -> MetaResult<Option<u64>> {
     let (Some(newest), Some(inode)) = (superblock::load(v)?.snapshots.newest, inode::get(v, ino)?)
     else {
@@ -78,7 +78,8 @@ pub fn next_to_copy(v: &View<'_>, ino: InodeNo, bytes: Range<u64>) -> MetaResult
     Ok(copies.extents.get(STEP).map(|e| e.number * EXTENT_BYTES))
 }
 
-/// Fails with `NoSpace` unless all copies that clearing `bytes` needs have space now.
+/// Fails with `NoSpace` unless there is space for all the copies that snapshots need before `bytes`
+/// is zeroed or cut off.  Counts them in batches, because holding a view delays apply.
 pub fn fits_copies(meta: &Meta, ino: InodeNo, mut bytes: Range<u64>) -> OpResult<()> {
     let mut files = 0;
     let mut blocks = 0;
@@ -102,13 +103,15 @@ pub fn fits_copies(meta: &Meta, ino: InodeNo, mut bytes: Range<u64>) -> OpResult
     }
 }
 
-/// A copy and its checksum file are one record each.
+/// Fails with `NoSpace` unless `copies` copies with `blocks` data blocks in total fit.  A copy and
+/// its checksum file count as one metadata record each, and a record as one block.
 fn check_space(sup: &Superblock, copies: u64, blocks: u64) -> Result<(), FsError> {
     sup.check_blocks(blocks + 2 * copies)?;
     sup.check_records(2 * copies)
 }
 
-/// Whether writing `bytes` of the inode `ino` needs a copy.
+/// Whether writing `bytes` of the inode `ino` would overwrite data that a snapshot still reads, so
+/// that it must be copied first.
 pub fn write_needs_copy(v: &View<'_>, ino: InodeNo, bytes: Range<u64>) -> OpResult<bool> {
     let inode = inode::load(v, ino)?;
     Ok(needs_copy(
@@ -118,6 +121,8 @@ pub fn write_needs_copy(v: &View<'_>, ino: InodeNo, bytes: Range<u64>) -> OpResu
     )?)
 }
 
+/// Whether `change` would destroy data that a snapshot still reads, so that it must be copied
+/// first.
 pub(super) fn needs_copy(
     v: &View<'_>,
     file: (FileNo, &Inode),
@@ -176,7 +181,8 @@ pub(super) fn size_until(
     Ok(size.unwrap_or(0))
 }
 
-/// Finds up to `max` extents that need a version before `change`.
+/// Finds the extents that snapshots still read from the backing file and that `change` would alter;
+/// their old state must be saved first.  `max` limits their number only for `Overwrite::Clear`.
 fn plan(
     v: &View<'_>,
     newest: &Snapshot,
@@ -234,8 +240,9 @@ fn plan(
 }
 
 impl Execution<'_, '_> {
-    /// Plans the copies that `change` needs.  Fails unless there is space for them and for `more`
-    /// blocks.  A prediction always fails if it needs one: it could not be sure of the space.
+    /// Plans the copies that snapshots need before `change`.  Fails unless there is space for them
+    /// and for `more` blocks.  Speculative execution fails if it needs any: it cannot be sure of
+    /// the space.
     pub(in crate::fs) fn plan_copies(
         &self,
         ino: InodeNo,
@@ -246,6 +253,9 @@ impl Execution<'_, '_> {
         self.plan_at_most((inode.file(ino), inode), change, more, usize::MAX)
     }
 
+    /// Plans the copies that snapshots need before `change`, at most `max` if it clears a range.
+    /// If data must be copied, fails unless it and `more` blocks fit, and always in speculative
+    /// execution.
     fn plan_at_most(
         &self,
         file: (FileNo, &Inode),
@@ -304,6 +314,8 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
+    /// Makes up to `STEP` of the copies that snapshots need before `bytes` is zeroed or cut off.
+    /// This spreads the copying for a large truncation or fallocate over several log entries.
     pub(in crate::fs) fn copy_extents(&mut self, ino: InodeNo, bytes: Range<u64>) -> OpResult<()> {
         let inode = inode::load(self.tx, ino)?;
         let copies =

@@ -40,11 +40,13 @@ pub fn early_drops(v: &View<'_>) -> MetaResult<EarlyDrops> {
     Ok(v.load(EARLY_DROPS, "early drops")?.unwrap_or_default())
 }
 
+/// The grace times that differ from the default, each with the period of its schedule.
 fn graces(v: &View<'_>) -> MetaResult<Vec<(u64, Grace)>> {
     Ok(v.load(GRACES, "grace times")?.unwrap_or_default())
 }
 
-/// The grace time of the schedule with this period.  It stays when the schedule is ended.
+/// How long after the announcement a snapshot of the schedule with this period may be dropped for
+/// lack of space.  The setting stays when the schedule is ended.
 pub fn grace(v: &View<'_>, period: u64) -> MetaResult<Grace> {
     let found = graces(v)?.into_iter().find(|(own, _)| *own == period);
     Ok(found.map_or(Grace::DEFAULT, |(_, grace)| grace))
@@ -68,7 +70,8 @@ pub fn graces_of_droppable(v: &View<'_>) -> MetaResult<BTreeMap<u64, u64>> {
 }
 
 impl Execution<'_, '_> {
-    /// Also forgets the grace times of periods that have neither a schedule nor a snapshot.
+    /// Sets how long after the announcement a snapshot with this period may be dropped early.  Also
+    /// forgets the grace times of periods that have neither a schedule nor a snapshot.
     pub(in crate::fs) fn set_grace(&mut self, period: u64, grace: Grace) -> MetaResult<()> {
         let schedules = schedules(self.tx)?;
         let snapshots = list(self.tx)?;
@@ -87,6 +90,8 @@ impl Execution<'_, '_> {
         }
     }
 
+    /// Replaces the list of the snapshots that are to be dropped for lack of space.  One that was
+    /// already listed keeps the time of its announcement, from which its grace time runs.
     pub(in crate::fs) fn announce_drops(&mut self, ids: &[u64]) -> MetaResult<()> {
         let mut drops = early_drops(self.tx)?;
         let before = BTreeMap::from_iter(drops.announced);
@@ -95,6 +100,8 @@ impl Execution<'_, '_> {
         self.put_early_drops(&drops)
     }
 
+    /// Drops these snapshots for lack of space, and counts them for the alarm.  Fails with `Busy`,
+    /// and drops none, unless each was announced and may still go: a hold may have come in between.
     pub(in crate::fs) fn drop_early(&mut self, ids: &[u64]) -> OpResult<()> {
         let mut drops = early_drops(self.tx)?;
         let droppable = graces_of_droppable(self.tx)?;
@@ -114,6 +121,7 @@ impl Execution<'_, '_> {
         Ok(self.put_early_drops(&drops)?)
     }
 
+    /// Ends the alarm about snapshots that were dropped early.  Announced drops stay announced.
     pub(in crate::fs) fn dismiss_drops(&mut self) -> MetaResult<()> {
         let drops = EarlyDrops {
             announced: early_drops(self.tx)?.announced,

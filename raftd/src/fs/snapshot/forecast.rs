@@ -29,6 +29,7 @@ const SLICE: usize = 128;
 /// The most versions that one forecast examines.
 const VERSIONS_MAX: usize = 1_000_000;
 
+/// The total space that is charged to these snapshots.
 pub fn kept_by(snapshots: &[Snapshot]) -> Kept {
     let mut total = Kept::default();
     snapshots.iter().for_each(|s| total.add(s.kept));
@@ -47,6 +48,8 @@ pub fn freed_by(meta: &Meta, heir: &Snapshot, dropped: &[Snapshot]) -> MetaResul
     })
 }
 
+/// The part of the space of the consecutive snapshots `dropped` that `heir`, the one before them,
+/// still needs.  Works in batches, because holding a view delays apply.
 fn inherited(meta: &Meta, heir: &Snapshot, dropped: &[Snapshot]) -> MetaResult<Kept> {
     let (Some(first), Some(last)) = (dropped.first(), dropped.last()) else {
         return Ok(Kept::default());
@@ -79,7 +82,8 @@ fn inherited(meta: &Meta, heir: &Snapshot, dropped: &[Snapshot]) -> MetaResult<K
     Ok(total)
 }
 
-/// The part of the charge for the version of `record` with this `id` that `heir` needs.
+/// The space that the older snapshot `heir` still needs of what snapshot `id` keeps for `record`:
+/// the saved version if `heir` reads it, and the data of a deleted file that is charged with it.
 fn needed_by(v: &View<'_>, heir: &Snapshot, record: &[u8], id: u64) -> MetaResult<Kept> {
     let old = version::find(v, record, id)?.value();
     let mut needed = if is_read(v, heir, (record, id, old))? {

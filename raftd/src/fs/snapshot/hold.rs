@@ -47,6 +47,8 @@ fn is_within(path: &TreePath, top: &TreePath) -> bool {
 }
 
 impl Execution<'_, '_> {
+    /// Sets the administrator's hold, which keeps snapshot `id` from being dropped.  If `is_held`
+    /// is false, ends all its holds, including those of unfinished restores.
     pub(in crate::fs) fn hold_snapshot(&mut self, id: u64, is_held: bool) -> OpResult<()> {
         let holds = Holds {
             is_manual: true,
@@ -55,6 +57,8 @@ impl Execution<'_, '_> {
         Ok(self.put_holds(id, &if is_held { holds } else { Holds::default() })?)
     }
 
+    /// Keeps the snapshot `source` from being dropped until the restore to the path `to` ends.
+    /// Only the topmost destinations are recorded; if there are too many, the root stands for all.
     pub(in crate::fs) fn begin_restore(&mut self, source: u64, to: &TreePath) -> OpResult<()> {
         let mut holds = self.holds_to_change(source)?;
         if !holds.restores.iter().any(|top| is_within(to, top)) {
@@ -67,6 +71,7 @@ impl Execution<'_, '_> {
         Ok(self.put_holds(source, &holds)?)
     }
 
+    /// Ends the holds that restores to `to`, or to a path below it, have on any snapshot.
     pub(in crate::fs) fn end_restore(&mut self, to: &TreePath) -> MetaResult<()> {
         for snapshot in list(self.tx)? {
             if let Some(mut holds) = holds(self.tx, snapshot.id)? {
@@ -77,6 +82,8 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
+    /// Drops a snapshot even if unfinished restores hold it.  Fails with `Busy` if an administrator
+    /// holds it or a client has pinned it.
     pub(in crate::fs) fn drop_restore_source(&mut self, id: u64) -> OpResult<()> {
         let snapshot = get(self.tx, id)?.ok_or(FsError::NotFound)?;
         if self.holds_to_change(id)?.is_manual || is_pinned(self.tx, &snapshot)? {
@@ -86,7 +93,8 @@ impl Execution<'_, '_> {
         self.drop_snapshot(id)
     }
 
-    /// Fails with `Invalid` for a temporary snapshot, which must end with its command.
+    /// Loads the holds of snapshot `id` in order to change them.  Fails with `Invalid` for a
+    /// temporary snapshot, which must end with its command.
     fn holds_to_change(&self, id: u64) -> OpResult<Holds> {
         match get(self.tx, id)?.ok_or(FsError::NotFound)?.kind {
             SnapshotKind::Temporary => Err(FsError::Invalid.into()),

@@ -44,6 +44,7 @@ pub(super) fn version_cost(v: &View<'_>, record: &[u8], old: Old<'_>) -> MetaRes
     Ok(cost)
 }
 
+/// The space of a hidden inode, that is, of a backing file that only snapshots read.
 pub(super) fn hidden_cost(inode: &Inode) -> Kept {
     Kept {
         blocks: inode.contents_blocks(),
@@ -59,6 +60,7 @@ struct Reference {
     size: u64,
 }
 
+/// The saved versions of inodes that have this backing file, each with the size that it shows.
 fn references(v: &View<'_>, file: FileNo) -> MetaResult<Vec<Reference>> {
     let mut all = Vec::new();
     for ino in file::owners(v, file)? {
@@ -71,13 +73,15 @@ fn references(v: &View<'_>, file: FileNo) -> MetaResult<Vec<Reference>> {
     Ok(all)
 }
 
-/// The snapshot that is charged for a hidden file.
+/// The ID of the snapshot that is charged for a backing file that only snapshots read: the highest
+/// ID among the saved versions of inodes that have the file.
 pub(super) fn keeper(v: &View<'_>, file: FileNo) -> MetaResult<u64> {
     let last = references(v, file)?.iter().map(|it| it.id).max();
     last.ok_or(MetaError::Corrupt("hidden inode"))
 }
 
-/// The backing file that a version of `record` has or would get, if it is an inode.
+/// If `record` is the key of an inode, the number of the backing file that its old value `old` has
+/// or would get.
 pub(super) fn file_of(record: &[u8], old: Old<'_>) -> MetaResult<Option<FileNo>> {
     match old.filter(|_| record.first() == Some(&INODE)) {
         Some(old) => Ok(Some(Inode::decode(old)?.file(InodeNo(number(record, 1)?)))),
@@ -86,11 +90,15 @@ pub(super) fn file_of(record: &[u8], old: Old<'_>) -> MetaResult<Option<FileNo>>
 }
 
 impl Execution<'_, '_> {
+    /// Saves `old` as the value that the key `record` has in snapshot `id`, and charges the space
+    /// to that snapshot.
     pub(super) fn add_version(&mut self, record: &[u8], id: u64, old: Old<'_>) -> MetaResult<()> {
         version::put(self.tx, record, id, old);
         self.charge_kept(id, version_cost(self.tx, record, old)?)
     }
 
+    /// Deletes the value `old` that snapshot `id` has saved for the key `record`, and takes back
+    /// the charge for its space.
     pub(super) fn remove_version(&mut self, record: &[u8], id: u64, old: Old) -> MetaResult<()> {
         version::delete(self.tx, record, id)?;
         self.uncharge_kept(id, version_cost(self.tx, record, old)?)
@@ -105,7 +113,9 @@ impl Execution<'_, '_> {
         )
     }
 
-    /// Takes its backing file from `inode`, and keeps what snapshots need of it.
+    /// Detaches the backing file from `inode`, which is being deleted or emptied, and releases its
+    /// blocks from the usage and the quota.  The part that snapshots still read is kept, at their
+    /// cost.
     pub(in crate::fs) fn disown(&mut self, file: FileNo, inode: &Inode) -> MetaResult<()> {
         let blocks = inode.contents_blocks();
         self.sup.used_blocks = self.decrement(self.sup.used_blocks, blocks);
@@ -114,7 +124,8 @@ impl Execution<'_, '_> {
         self.forget_owners(file)
     }
 
-    /// Forgets the former owners of a file that no snapshot shows with it.
+    /// Removes from the record of a backing file those former owners that no snapshot shows with
+    /// that file any more.
     pub(super) fn forget_owners(&mut self, file: FileNo) -> MetaResult<()> {
         let Some(mut record) = file::record(self.tx, file)? else {
             return Ok(());
@@ -126,8 +137,9 @@ impl Execution<'_, '_> {
         file::put_record(self.tx, file, &record)
     }
 
-    /// Keeps as much of a file without an owner as the versions of inodes need, and charges that.
-    /// The blocks of `inode` must not be charged to anything.
+    /// Cuts a backing file that has no owner to the size that snapshots still read, and charges
+    /// that to a snapshot; removes it if they read nothing.  The caller must have uncharged its
+    /// blocks.
     pub(in crate::fs) fn hide(&mut self, ino: FileNo, inode: &Inode) -> MetaResult<()> {
         let sizes = references(self.tx, ino)?.into_iter().map(|it| it.size);
         let needed = sizes.max().unwrap_or(0);
@@ -149,11 +161,13 @@ impl Execution<'_, '_> {
         self.charge_kept(keeper(self.tx, ino)?, hidden_cost(&hidden))
     }
 
-    /// Takes back the charge of `hide`, so that it can be called again.
+    /// Takes back what `hide` has charged to a snapshot for the backing file `ino`, before the file
+    /// is hidden again or gets an owner.
     pub(in crate::fs) fn uncharge_hidden(&mut self, ino: FileNo, inode: &Inode) -> MetaResult<()> {
         self.uncharge_kept(keeper(self.tx, ino)?, hidden_cost(inode))
     }
 
+    /// Adds to the space that snapshot `id` keeps, and to the total of all snapshots.
     fn charge_kept(&mut self, id: u64, more: Kept) -> MetaResult<()> {
         let mut snapshot = referenced(self.tx, id)?;
         snapshot.kept.add(more);
@@ -161,6 +175,7 @@ impl Execution<'_, '_> {
         put(self.tx, &snapshot)
     }
 
+    /// Subtracts from the space that snapshot `id` keeps, and from the total of all snapshots.
     fn uncharge_kept(&mut self, id: u64, less: Kept) -> MetaResult<()> {
         let mut snapshot = referenced(self.tx, id)?;
         snapshot.kept = self.subtract(snapshot.kept, less);
@@ -168,6 +183,8 @@ impl Execution<'_, '_> {
         put(self.tx, &snapshot)
     }
 
+    /// Returns `from` minus `less`.  A field that would underflow becomes 0, and requests a
+    /// recount.
     fn subtract(&mut self, from: Kept, less: Kept) -> Kept {
         Kept {
             blocks: self.decrement(from.blocks, less.blocks),

@@ -30,6 +30,9 @@ const SCHEDULE_CHECK_SINCE: u16 = 18;
 const PINS_MAX: usize = 256;
 
 impl Execution<'_, '_> {
+    /// Takes a snapshot, whose ID is this entry's log index; nothing is copied.  With `pin`, that
+    /// client keeps it from being dropped.  Fails with `TooManyLinks` if there are too many
+    /// snapshots.
     pub(in crate::fs) fn take_snapshot(
         &mut self,
         name: &str,
@@ -103,6 +106,8 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
+    /// Sets or clears a client's pin, which keeps snapshot `id` from being dropped while the client
+    /// reads it.  Also removes the pins of ended and evicted sessions.
     pub(in crate::fs) fn pin_snapshot(&mut self, id: u64, pin: Pin, is_set: bool) -> OpResult<()> {
         let mut snapshot = get(self.tx, id)?.ok_or(FsError::NotFound)?;
         let live = session::holders(self.tx)?;
@@ -114,6 +119,7 @@ impl Execution<'_, '_> {
         Ok(put(self.tx, &snapshot)?)
     }
 
+    /// Adds or replaces the snapshot schedule with this period, or removes it if `keep` is 0.
     /// Fails with `NotFound` if there is no such schedule to remove, and with `TooManyLinks` if
     /// there would be too many schedules, or they would keep too many snapshots.
     pub(in crate::fs) fn set_schedule(&mut self, schedule: Schedule) -> OpResult<()> {

@@ -180,21 +180,24 @@ pub fn is_protected(v: &View<'_>, snapshot: &Snapshot) -> MetaResult<bool> {
     Ok(is_pinned(v, snapshot)? || holds(v, snapshot.id)?.is_some())
 }
 
-/// Whether the `removal_reserve` was free when the snapshots began.  A temporary snapshot does not
-/// check that, so that an export is possible on a full disk.
+/// Whether the space that removing all files would take (`removal_reserve`) was free when the
+/// snapshots began.  Only a temporary snapshot skips that check, so that an export is possible on a
+/// full disk.
 fn has_reserve(all: &[Snapshot]) -> bool {
     let is_lasting = |s: &Snapshot| !s.is_dropped && s.kind != SnapshotKind::Temporary;
     all.iter().any(is_lasting)
 }
 
-/// Whether the `removal_reserve` is set aside already for `all` snapshots, or is free.
+/// Whether there is space for another lasting snapshot: the metadata that removing all files would
+/// add (`removal_reserve`) is already set aside for the snapshots in `all`, or is free.
 pub fn has_space(all: &[Snapshot], sup: &Superblock) -> bool {
     // Under a temporary snapshot it is set aside, but may not have been free.
     let more = sup.snapshots.newest.map_or(sup.removal_reserve(), |_| 1);
     has_reserve(all) || sup.check_records(more).is_ok()
 }
 
-/// Whether the snapshot is not pinned, or removals under it threaten to fill the disks.
+/// Whether pins allow dropping the snapshot: it has none, or it must go despite them because the
+/// metadata is full, no space was set aside for removals, and it keeps more than `UNRESERVED_MAX`.
 pub fn may_drop(v: &View<'_>, snapshot: &Snapshot) -> MetaResult<bool> {
     let overflows = snapshot.kept.bytes > UNRESERVED_MAX
         && superblock::load(v)?.check_records(1).is_err()
@@ -208,6 +211,7 @@ pub fn has_changed_since(v: &View<'_>, id: u64) -> MetaResult<bool> {
     Ok(first.is_some())
 }
 
+/// Whether a dropped snapshot still has space for `Op::PurgeSnapshot` to free.
 pub fn is_purge_due(v: &View<'_>) -> MetaResult<bool> {
     Ok(list(v)?.iter().any(|snapshot| snapshot.is_dropped))
 }

@@ -28,8 +28,9 @@ use common::edit::Edit;
 use common::fs::{InodeNo, Time, TreeNo};
 
 impl Execution<'_, '_> {
-    /// Fails with `NoSpace` if the metadata is full and `op` would add versions.  Removals may use
-    /// `Superblock::removal_reserve`, and operations that add a name make their own check.
+    /// Fails with `NoSpace` if the metadata is full and `op` would have to save old records for a
+    /// snapshot.  Removals may use `Superblock::removal_reserve`, and operations that add a name
+    /// make their own check.
     pub(in crate::fs) fn check_versions(&self, op: &Op) -> OpResult<()> {
         let (Some(id), Err(full)) = (self.sup.snapshots.newest, self.sup.check_records(1)) else {
             return Ok(());
@@ -48,17 +49,19 @@ impl Execution<'_, '_> {
         }
     }
 
+    /// Stores an inode, after saving its old value if a snapshot still reads that.
     pub(in crate::fs) fn put_inode(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
         self.preserve_inode(ino)?;
         inode::put(self.tx, ino, inode, Versioning)
     }
 
-    /// Saves a version of the inode, if one is needed.
+    /// Saves the current value of the inode if a snapshot still reads it.  Call it before a change.
     pub(in crate::fs) fn preserve_inode(&mut self, ino: InodeNo) -> MetaResult<()> {
         self.preserve(ino, &inode_key(ino))
     }
 
-    /// Stores a record that belongs to the inode `ino`, such as an extended attribute.
+    /// Stores a record that belongs to the inode `ino`, such as an extended attribute.  Its old
+    /// value is saved first if a snapshot still reads that.
     pub(in crate::fs) fn put_versioned(
         &mut self,
         ino: InodeNo,
@@ -70,7 +73,8 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
-    /// Deletes a record that belongs to the inode `ino`.
+    /// Deletes a record that belongs to the inode `ino`, after saving it if a snapshot still reads
+    /// it.
     pub(in crate::fs) fn delete_versioned(
         &mut self,
         ino: InodeNo,
@@ -105,7 +109,8 @@ impl Execution<'_, '_> {
         dirent::remove(self.tx, parent, dir, name, entry, Versioning)
     }
 
-    /// Saves a version of `record`, the inode `ino` or one of its attributes, if one is needed.
+    /// Saves the current value of `record`, the inode `ino` or one of its extended attributes, if
+    /// the newest snapshot still reads it.
     fn preserve(
         &mut self,
         ino: InodeNo,
@@ -117,6 +122,8 @@ impl Execution<'_, '_> {
         }
     }
 
+    /// Saves both records of a directory entry before it changes, if the newest snapshot has it.
+    /// An entry that was created after that snapshot has a higher cookie than any in it.
     fn preserve_entry(&mut self, dir: InodeNo, name: &[u8], entry: &NameRecord) -> MetaResult<()> {
         let Some(newest) = self.protector(dir)? else {
             return Ok(());
@@ -129,7 +136,9 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
-    /// The newest snapshot, if `ino` is older.  A prediction has none: its commit saves the versions.
+    /// The snapshot for which old records of `ino` must be saved: the newest, unless `ino` was
+    /// created after it.  None in speculative execution, because the committed operation saves
+    /// them.
     fn protector(&self, ino: InodeNo) -> MetaResult<Option<Snapshot>> {
         match self.sup.snapshots.newest {
             Some(id) if !self.options.is_speculative => {
@@ -139,7 +148,7 @@ impl Execution<'_, '_> {
         }
     }
 
-    /// Saves the present value of `record` for snapshot `id`, unless that reads a version already.
+    /// Saves the current value of `record` for snapshot `id`, unless an earlier change has done so.
     fn save_once(&mut self, record: &[u8], id: u64) -> MetaResult<()> {
         if version::first(self.tx, record, id)?.is_some() {
             return Ok(());
@@ -195,6 +204,8 @@ impl Execution<'_, '_> {
         })
     }
 
+    /// Changes an inode without saving its old value, so snapshots that share the record get the
+    /// change too.  Only for fields that they do not show, or that do not affect their data.
     fn update_in_place(&mut self, ino: InodeNo, change: impl FnOnce(&mut Inode)) -> MetaResult<()> {
         let mut inode = inode::linked(self.tx, ino)?;
         change(&mut inode);

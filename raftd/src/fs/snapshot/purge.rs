@@ -59,6 +59,8 @@ pub(super) fn is_read(
 }
 
 impl Execution<'_, '_> {
+    /// Frees the next `STEP` saved records of the oldest dropped snapshot, or passes them to the
+    /// snapshot before it.  Deletes the snapshot itself once it has none left.
     pub(in crate::fs) fn purge_snapshot(&mut self) -> MetaResult<()> {
         let all = list(self.tx)?;
         let Some(&Snapshot { id, ref purged, .. }) = all.iter().find(|s| s.is_dropped) else {
@@ -83,6 +85,9 @@ impl Execution<'_, '_> {
         put(self.tx, &snapshot)
     }
 
+    /// Takes the saved value of `record` from the dropped snapshot `id`.  It passes to `previous`
+    /// if that snapshot reads it too, and is otherwise deleted, with any file data that only it
+    /// needed.
     fn purge_version(
         &mut self,
         record: &[u8],
@@ -102,6 +107,8 @@ impl Execution<'_, '_> {
         let file = file_of(record, old)?;
         let found = file.map(|file| file::get(self.tx, file)).transpose()?;
         let hidden = file.zip(found.flatten().filter(|inode| inode.is_hidden()));
+        // The size of a deleted file, and the snapshot that pays for it, depend on the versions of
+        // its inode.  So its charge is taken back here, and `hide` computes both again below.
         if let Some((file, inode)) = &hidden {
             self.uncharge_hidden(*file, inode)?;
         }

@@ -49,7 +49,7 @@ pub struct Location {
 }
 
 impl<'v, 'm> Tree<'v, 'm> {
-    /// Fails with `Stale` if the snapshot has been dropped.
+    /// The file system as of snapshot `id`.  Fails with `Stale` if the snapshot has been dropped.
     pub fn open(v: &'v View<'m>, id: u64) -> OpResult<Tree<'v, 'm>> {
         Ok(Tree::of(v, get(v, id)?.ok_or(FsError::Stale)?))
     }
@@ -63,12 +63,14 @@ impl<'v, 'm> Tree<'v, 'm> {
         Tree { v, snapshot: None }
     }
 
-    /// The live tree is newer than all versions.
+    /// The snapshot ID at which records are read; u64::MAX for the live tree, which is newer than
+    /// all.
     fn id(&self) -> u64 {
         self.snapshot.as_ref().map_or(u64::MAX, |s| s.id)
     }
 
-    /// In a snapshot the access time is the modification time, because reads save no versions.
+    /// Loads an inode as this tree has it; `Stale` if it has none.  In a snapshot the access time
+    /// is the modification time, because updates of the access time save no old value.
     pub fn inode(&self, ino: InodeNo) -> OpResult<Inode> {
         let Some(snapshot) = &self.snapshot else {
             return inode::load(self.v, ino);
@@ -100,7 +102,9 @@ impl<'v, 'm> Tree<'v, 'm> {
         }
     }
 
-    /// The parent and the `next_cookie` of a directory that a client names.
+    /// The parent of the directory `ino`, and the cookie from which its entries are newer than this
+    /// tree.  Unlike `next_cookie`, this treats a wrong `ino` as a client's error, not as
+    /// corruption.
     fn dir(&self, ino: InodeNo) -> OpResult<(InodeNo, Cookie)> {
         match self.inode(ino)?.contents {
             Contents::Directory { parent, cookie, .. } => Ok((parent, cookie)),
@@ -124,8 +128,9 @@ impl<'v, 'm> Tree<'v, 'm> {
         Ok(self.inode(ino)?.attr(ino))
     }
 
-    /// Iterates over the names in `dir` that sort after `after`, each with its inode.  Names that
-    /// only other states of the directory have come without one, so that the caller can pause.
+    /// Iterates over the names in `dir` that sort after `after`, each with its inode.  A name that
+    /// only another snapshot or the live tree has comes with None, so that the caller can pause
+    /// there.
     pub fn names(
         &self,
         dir: InodeNo,
@@ -200,6 +205,7 @@ impl<'v, 'm> Tree<'v, 'm> {
     }
 
     pub fn xattr(&self, ino: InodeNo, name: &[u8]) -> OpResult<&'v [u8]> {
+        // These two calls only check that the inode exists and that the name is valid.
         self.inode(ino)?;
         namespace(name)?;
         let found = version::find(self.v, xattr_key(ino, name).bytes(Versioning), self.id())?;
@@ -218,8 +224,9 @@ impl<'v, 'm> Tree<'v, 'm> {
         Ok(all)
     }
 
-    /// Where extent number `extent` of a file with a backing file is; None for a hole.  If that is
-    /// the file itself, apply may change it at any time: locate it again after reading.
+    /// Where the data of extent number `extent` of the file `ino` is stored; None for a hole.  If
+    /// that is the live backing file and not a copy, apply may change it: locate it again after
+    /// reading.
     pub fn locate(&self, ino: InodeNo, extent: u64) -> OpResult<Option<Location>> {
         let base = extent.saturating_mul(EXTENT_BYTES);
         let inode = self.inode(ino)?;
@@ -260,7 +267,8 @@ impl<'v, 'm> Tree<'v, 'm> {
     }
 }
 
-/// The inode of a directory entry, if the entry exists and its cookie is below `end`.
+/// The inode of a directory entry, unless the entry does not exist or was created after the
+/// snapshot.  `end` is the cookie that the directory's next entry was to get at that time.
 fn entry_before(found: Found<'_>, end: Cookie) -> MetaResult<Option<InodeNo>> {
     let entry = found.value().map(|it| decode::<NameRecord>(it, "dirent"));
     let entry = entry.transpose()?.filter(|entry| entry.cookie < end);

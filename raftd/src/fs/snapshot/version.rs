@@ -51,10 +51,12 @@ impl<'v> Found<'v> {
     }
 }
 
+/// The key under which snapshot `id` saves the old value of the key `record`.
 fn version_key(record: &[u8], id: u64) -> Vec<u8> {
     [&[VERSION], record, &[0], &id.to_be_bytes()].concat()
 }
 
+/// The key that lists `record` among the versions of snapshot `id`, so that a purge can find them.
 fn index_key(record: &[u8], id: u64) -> Vec<u8> {
     [&key(VERSIONS_OF, id), record].concat()
 }
@@ -68,6 +70,8 @@ pub(super) fn parse<'v>(
     Ok((record, number(key, end + 1)?, value.get(1..)))
 }
 
+/// Saves `old` as the value of the key `record` in snapshot `id`, with its index entry.  That
+/// version must not exist yet.
 pub(super) fn put(tx: &mut WriteView<'_>, record: &[u8], id: u64, old: Old<'_>) {
     let value = old.map_or_else(Vec::new, |old| [&[1], old].concat());
     tx.replace(&version_key(record, id), None, value);
@@ -158,7 +162,7 @@ pub(super) fn inode(v: &View<'_>, ino: InodeNo, id: u64) -> MetaResult<Option<In
     value.map(Inode::decode).transpose()
 }
 
-/// The bytes of `file` that this record of the inode `ino` needs; None without that file.
+/// The size in `inode`, an encoded record of the inode `ino`, if its backing file is `file`.
 pub(super) fn backing_size(file: FileNo, ino: InodeNo, inode: Old<'_>) -> MetaResult<Option<u64>> {
     let inode = inode.map(Inode::decode).transpose()?;
     Ok(inode
@@ -166,7 +170,8 @@ pub(super) fn backing_size(file: FileNo, ino: InodeNo, inode: Old<'_>) -> MetaRe
         .map(|it| it.size()))
 }
 
-/// The copy that the version of an extent names; None for a hole.
+/// Decodes the saved version of an extent: the number of the file with its copy, or None for a
+/// hole.
 pub(super) fn copy_of(extent: Old<'_>) -> MetaResult<Option<InodeNo>> {
     extent
         .map(|value| number(value, 0).map(InodeNo))
