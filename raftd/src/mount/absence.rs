@@ -43,7 +43,9 @@ pub(super) struct Absence {
 }
 
 impl Mounts {
-    /// Task: ends each absence of this node's session, and exempts one that has a `dirty` mount.
+    /// Task: tells the log that this node is back whenever its session was recorded as absent.
+    /// With a `dirty` mount, which opens files without waiting for that, it asks never to count as
+    /// absent.
     pub(super) async fn report_presence(self: Arc<Self>) {
         loop {
             self.absence.must_report.notified().await;
@@ -57,16 +59,19 @@ impl Mounts {
         }
     }
 
-    /// When raftd stops: releases all files, unless a mount outlasts it, as in dfsctl restart.
+    /// When raftd stops: records its session as absent, so that no unlinked file is kept for it.
+    /// Does nothing without a quorum, or if a mount outlasts raftd, as in dfsctl restart.
     pub async fn report_stop(&self) {
         let may_release = self.live.lock().is_empty() && *self.quorum.borrow();
         if let Some(session) = self.proposer.session().filter(|_| may_release) {
             let commit = self.proposer.commit(Op::Absent { session }, STOP_TIMEOUT);
+            // Best effort: after a failure, the files are only freed later.
             let _ = timeout(STOP_TIMEOUT, commit).await;
         }
     }
 
-    /// Returns those `orphans` of log index `index` that are unused here, and never opens them.
+    /// Lets the leader free unlinked files although this node has not applied up to log `index`.
+    /// Returns those `orphans` that no mount here uses; from then on, opening them fails.
     pub fn give_up_orphans(&self, index: u64, mut orphans: Vec<InodeNo>) -> Vec<InodeNo> {
         let clients = self.all();
         let applied = *self.applied.borrow();
@@ -102,7 +107,9 @@ impl Mounts {
 }
 
 impl Client {
-    /// Waits until a removal of `ino` would keep it for this node.
+    /// Before an open: waits while this node's session is recorded as absent for `ino`, because the
+    /// file would then be freed at its removal even if it is open here.  A read-only open on a
+    /// `dirty` mount waits only briefly, and never fails.
     pub(super) async fn wait_present(
         &self,
         ino: InodeNo,
@@ -126,7 +133,9 @@ impl Client {
         Ok(())
     }
 
-    /// Whether `ino` is removed, and may be freed despite the handle that the caller has counted.
+    /// Whether `ino` may be freed although the caller has just registered a handle on it: this node
+    /// has let the leader free it, or it has no name (`is_linked` is false) and is not kept for
+    /// this node's session.
     pub(super) fn is_forfeited(&self, ino: InodeNo, is_linked: bool) -> bool {
         let mounts = &self.mounts;
         let is_given_up = mounts.absence.given_up.lock().contains(&ino);

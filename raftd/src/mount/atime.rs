@@ -68,7 +68,7 @@ impl Client {
 }
 
 impl Mounts {
-    /// Atimes are dropped until this node has caught up, and while it has no quorum.
+    /// Whether this node has caught up and has a quorum.  Otherwise atime updates are dropped.
     fn can_propose_atime(&self) -> bool {
         *self.recovered.borrow() && *self.quorum.borrow()
     }

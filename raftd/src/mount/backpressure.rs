@@ -28,13 +28,15 @@ use std::sync::Arc;
 /// The replies that are held back for each inode, in the order of the log.
 pub(super) type HeldReplies = HashMap<InodeNo, Vec<Box<dyn FnOnce() + Send>>>;
 
-/// The time until which a committed request may wait for work that its result does not need.
+/// The instant halfway from now to `deadline`.  A committed request waits no longer for work that
+/// its result does not need, so that such work cannot make it time out.
 pub(super) fn halfway_to(deadline: Instant) -> Instant {
     let now = Instant::now();
     now + deadline.saturating_duration_since(now) / 2
 }
 
 impl Mounts {
+    /// Sends, in order, the replies for `ino` that were held back to slow its writers.
     pub(super) fn send_held_replies(&self, ino: InodeNo) {
         // The lock keeps later replies behind these.
         let mut held = self.held_replies.lock();
@@ -44,7 +46,8 @@ impl Mounts {
             .for_each(|reply| reply());
     }
 
-    /// The backing file of `ino`, if its queue is long.
+    /// The number of the backing file of `ino`, if so many changes to it are waiting for the local
+    /// disk that its writers should be slowed.
     pub(super) fn long_queue(&self, ino: InodeNo) -> Option<InodeNo> {
         let queues = Some(self.store.queues()).filter(|queues| queues.may_be_long())?;
         let file = self.applied_file(ino).ok()??.number;
@@ -53,16 +56,19 @@ impl Mounts {
 }
 
 impl Client {
-    /// If the queue of `ino` is long, waits for the jobs that it has now.
+    /// Slows a writer: if many changes to `ino` are waiting for the local disk, waits until those
+    /// are done, or `until`.
     pub(super) async fn wait_for_disk(&self, id: ReqId, ino: InodeNo, until: Instant) {
         if let Some(file) = self.mounts.long_queue(ino) {
             log_debug!("inode {ino}: long queue: delaying its writer");
+            // The wait only paces the writer, so a failure or timeout is no error.
             let _ = self.pause_file(id, file, until).await;
         }
     }
 
-    /// Calls `reply` for an applied mutation of `ino`: after those that are held back, and if it
-    /// `has_data`, after `wait_for_disk`.
+    /// Calls `reply` for an applied mutation of `ino`, after any earlier replies for that file.  If
+    /// it changes data (`has_data`) and the disk lags behind, the reply is delayed to slow the
+    /// writer.
     pub(super) fn reply_paced(
         self: Arc<Self>,
         (id, deadline): (ReqId, Instant),

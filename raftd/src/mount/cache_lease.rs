@@ -30,6 +30,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 impl Client {
+    /// This node's read lease, under which mounts may cache names and permissions.
     pub(super) fn lease(&self) -> &Arc<HeldLease> {
         self.mounts.read_barrier.held_lease()
     }
@@ -48,6 +49,9 @@ impl Client {
         }
     }
 
+    /// Serves a getattr whose permissions must be current: under the read lease, or else after a
+    /// read barrier.  `is_gate` means that the kernel will then trust its cached names in this
+    /// directory.
     pub(super) async fn serve_getattr_leased(
         self: Arc<Self>,
         id: ReqId,
@@ -73,6 +77,8 @@ impl Client {
         self.serve_read(id, FsOp::Getattr { ino }, deadline);
     }
 
+    /// Serves a lookup that must be current: from local state if the read lease covers the result,
+    /// and otherwise after a read barrier.
     pub(super) async fn serve_lookup_leased(
         self: Arc<Self>,
         id: ReqId,
@@ -90,6 +96,7 @@ impl Client {
             }
             self.unless_quorum_lost(self.pass_name_barrier(id, parent, &name, deadline))
                 .await?;
+            // `true`: the barrier has passed, so any result is current.
             self.try_lookup(id, (parent, &name), true, deadline).await
         };
         if let Err(e) = served.await {
@@ -97,7 +104,8 @@ impl Client {
         }
     }
 
-    /// Replies to a lookup if it `has_barrier` or the lease covers its result, and says whether.
+    /// Looks up a name, and replies if the result is known to be current: a read barrier has passed
+    /// (`has_barrier`), or the read lease covers it.  Returns whether it has replied.
     async fn try_lookup(
         &self,
         id: ReqId,
@@ -133,7 +141,8 @@ impl Client {
         Ok(true)
     }
 
-    /// Replies with TTLs.  The names in `result` are in the mount-local directory `dir`.
+    /// Replies, and tells fused for how long it may cache the names and permissions in `result`.
+    /// Those names are in the mount-local directory `dir`.
     pub(super) fn reply_cacheable(
         &self,
         id: ReqId,
@@ -152,9 +161,9 @@ impl Client {
         self.push(&self.reply_msg(id, index, result, Vec::new(), cache));
     }
 
-    /// The TTLs for `result`, which is as of log `index`.  Each can delay a change, so none is
-    /// given that fused would not use: on OpenBSD, it needs them only to search a directory.
-    /// `gates` must stay locked until the reply is queued, so that no Recall overtakes it.
+    /// For how long fused may cache the names and permissions in `result`, which is as of log
+    /// `index`.  Records that grant; `gates` must stay locked until the reply is queued, so that no
+    /// Recall overtakes it.
     pub(super) fn cache_grant(
         &self,
         gates: &mut GateState,
@@ -162,6 +171,8 @@ impl Client {
         result: &FsResult,
         index: u64,
     ) -> CacheGrant {
+        // Each grant can delay a change, so none is given that fused would not use.  On OpenBSD, it
+        // needs them only to search a directory.
         let attrs: Vec<&Attr> = match result {
             _ if self.conf.dirty || self.conf.strict || self.is_dfsctl() => Vec::new(),
             Ok(FsRep::Attr(attr) | FsRep::Entry { attr, .. }) if CACHES_NAMES || attr.is_dir() => {
@@ -186,7 +197,8 @@ impl Client {
         self.grant_gated(gates, (gate.map(global).or(dir), &inodes), gate, index)
     }
 
-    /// The wait of a mutation for the caches of other mounts, if it needs one.
+    /// Starts to recall the names and permissions that `request` makes stale from the caches of
+    /// mounts, here and on other nodes.  Returns the future to await before proposing it, if any.
     pub(super) fn begin_local_change(&self, request: &MutationRequest) -> Option<Release> {
         let (change, here) = self.lease().begin_change(self.id.0, &request.op)?;
         self.local_changes.lock().insert(request.id, change);
@@ -199,7 +211,8 @@ impl Client {
         }
     }
 
-    /// Call this before the reply to any request.
+    /// Ends what `begin_local_change` has begun for request `id`, if anything, so that its names
+    /// and permissions may be cached again.  Call this before the reply to any request.
     pub(super) fn end_local_change(&self, id: ReqId) {
         let change = self.local_changes.lock().remove(&id);
         if let Some(change) = change {

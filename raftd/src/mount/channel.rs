@@ -101,6 +101,8 @@ impl Channel {
         self.write(&mut writer);
     }
 
+    /// Writes as much of the queue as the socket takes, and leaves the rest to the `drain` task.
+    /// Closes the socket after an error, or if fused has let more than `QUEUE_MAX` bytes pile up.
     fn write(&self, writer: &mut ImsgWriter<RaftdToFused>) {
         self.has_queued.store(false, Ordering::SeqCst);
         let full = writer.queued_bytes() > QUEUE_MAX;
@@ -125,8 +127,9 @@ impl Channel {
         }
     }
 
-    /// Queues an invalidation like `queue`.  If it repeats an earlier one, fused has nothing
-    /// to drop, and it is held back until the next message: a reply may be older than the change.
+    /// Queues an invalidation of `of`.  If that was already invalidated and fused has had no reply
+    /// since, nothing can be cached, so `flush` need not send it.  It still goes with the next
+    /// message, because a later reply may be older than the change.
     pub fn queue_invalidation(&self, of: Cached, msg: &RaftdToFused) {
         let mut writer = self.writer.lock();
         compose(&mut writer, msg);
@@ -140,7 +143,8 @@ impl Channel {
         }
     }
 
-    /// Like `queue`, for a message that fused may cache.
+    /// Queues a message that fused may cache, to go with the next one or with `flush`.  Repeated
+    /// invalidations are therefore no longer held back.
     pub fn queue_reply(&self, msg: &RaftdToFused) {
         let mut writer = self.writer.lock();
         compose(&mut writer, msg);
@@ -148,7 +152,8 @@ impl Channel {
         self.has_queued.store(true, Ordering::SeqCst);
     }
 
-    /// Call it on the control channel before a reply on the other, such as an ACL.
+    /// Call this on the control channel before a reply that fused may cache, such as an ACL, goes
+    /// on the bulk channel.  Sends the invalidations that were held back as repetitions.
     pub fn note_bulk_reply(&self) {
         let mut writer = self.writer.lock();
         if !std::mem::take(&mut *self.invalidated.lock()).is_empty() {
@@ -205,6 +210,7 @@ impl Channel {
         hang_up.unwrap_or(true)
     }
 
+    /// Closes the connection and ends the `drain` task.  An error of the socket no longer matters.
     pub fn shutdown(&self) {
         let _ = self.writer.lock().shutdown();
         self.is_closed.store(true, Ordering::SeqCst);
@@ -212,6 +218,7 @@ impl Channel {
     }
 }
 
+/// Appends a message without descriptor or data to the queue.  A failure is only logged.
 fn compose(writer: &mut ImsgWriter<RaftdToFused>, msg: &RaftdToFused) {
     if let Err(e) = writer.compose(msg, 0, None, &[]) {
         log_warnx!("fused: {e}");

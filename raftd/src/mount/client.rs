@@ -59,11 +59,14 @@ impl Client {
         started.map(drop).inspect_err(|_| client.end_reader())
     }
 
+    /// Called when one of the client's reading threads ends or fails to start; detaches the client.
     fn end_reader(self: &Arc<Self>) {
         self.readers.fetch_sub(1, Ordering::SeqCst);
         self.mounts.detach(self);
     }
 
+    /// Reads and dispatches the messages of one socket until it closes.  While it waits for more,
+    /// this thread also times the short delay in which small writes are collected into a batch.
     fn serve(self: &Arc<Self>, channel: ChannelKind, reader: &mut Reader) -> Result<(), ImsgError> {
         // Without the repeated requests, later ones would be out of order.
         if channel == ChannelKind::Bulk && !self.is_dfsctl() && !self.is_ready() {
@@ -103,6 +106,7 @@ impl Client {
         }
     }
 
+    /// Passes one message from fused or dfsctl, which arrived on `channel`, to its handler.
     fn dispatch(self: &Arc<Self>, imsg: Imsg<FusedToRaftd>, channel: ChannelKind) {
         if self.is_dfsctl() {
             self.load.pid.store(imsg.pid, Ordering::Relaxed);

@@ -48,6 +48,8 @@ pub struct UnlockQueries {
 }
 
 impl UnlockQueries {
+    /// `first` is the number of the first query.  It must differ from those of the previous raftd,
+    /// which fused may still answer.
     pub(super) fn new(first: u64) -> Self {
         UnlockQueries {
             last: AtomicU64::new(first),
@@ -58,7 +60,9 @@ impl UnlockQueries {
 }
 
 impl Mounts {
-    /// Like `Locks::lock`, but without `wait` it is not refused for a lock that has been closed.
+    /// Requests a lock, and calls `done` with the result.  After a conflict, tries again if the
+    /// other lock's file turns out to be closed: Linux tells fused of a close only after it has
+    /// returned.
     pub async fn lock(
         self: &Arc<Self>,
         caller: Requester,
@@ -83,7 +87,8 @@ impl Mounts {
     }
 
     /// Whether a lock conflicts with the request of client `locker`, once its holder has finished
-    /// the closes in progress.  A holder whose lease has lapsed loses it.
+    /// the closes in progress.  This may commit a log entry: a holder whose lease has run out loses
+    /// the lock.
     pub(super) async fn is_locked(&self, locker: u64, ino: InodeNo, request: &LockRequest) -> bool {
         self.locks.contest(ino, *request, HOLDER_TIMEOUT).await;
         let holders = self.locks.holders(locker, ino, request);
@@ -100,7 +105,8 @@ impl Mounts {
         applied.await.is_err() || !self.locks.holders(locker, ino, request).is_empty()
     }
 
-    /// Returns a log index by which `node` has released its closed locks on `ino`.
+    /// Asks `node` to release the locks on `ino` whose files have been closed, and returns a log
+    /// index that covers those unlocks.  None if the node is down or does not answer in time.
     async fn ask_holder(&self, node: NodeId, ino: InodeNo, deadline: Instant) -> Option<u64> {
         let peers = self.read_barrier.peers();
         if node == peers.me.node {
@@ -128,6 +134,8 @@ impl Mounts {
         self.store.committed().max(*self.applied.borrow())
     }
 
+    /// Asks one fused to release the locks on `ino` whose files have been closed, and waits for its
+    /// answer until `deadline`.
     async fn ask_mount(&self, client: &Client, ino: InodeNo, deadline: Instant) {
         let Some(ino) = client.to_local_ino(ino) else {
             return;
@@ -145,6 +153,7 @@ impl Mounts {
     /// Handles fused's answer to `AwaitUnlocks`.
     pub(super) fn unlocked(&self, number: u64) {
         if let Some(tx) = self.unlock_queries.waiting.lock().remove(&number) {
+            // The asker may have timed out.
             let _ = tx.send(());
         }
     }

@@ -50,7 +50,8 @@ fn cleared_by(op: &Op) -> Option<(InodeNo, Range<u64>)> {
 }
 
 impl Mounts {
-    /// Whether `op` writes below the end of its file while a snapshot exists.
+    /// Whether `op` writes below the end of its file while a snapshot exists, and so may change
+    /// data that the snapshot reads.
     pub(super) fn overwrites(&self, op: &Op) -> bool {
         let Some((ino, at)) = op.edit().write_offset() else {
             return false;
@@ -59,7 +60,7 @@ impl Mounts {
         self.has_snapshots.load(Ordering::Relaxed) && is_inside()
     }
 
-    /// Whether `op` is a write, of `len` bytes, that needs a copy.
+    /// Whether `op` is a write, of `len` bytes, over data that must first be copied for a snapshot.
     pub(super) fn needs_copy(&self, op: &Op, len: usize) -> bool {
         let Some((ino, at)) = op.edit().write_offset() else {
             return false;
@@ -70,23 +71,29 @@ impl Mounts {
 }
 
 impl Client {
-    /// Whether `op` needs more copies than one entry should make.
+    /// Whether `op` cuts off or zeroes more data that snapshots read than one log entry should
+    /// copy, so that `copy_extents` must make the copies in advance.
     pub(super) fn needs_copy_steps(&self, op: &Op) -> bool {
         // An emptied file leaves its backing file to the snapshots.
         let empties = matches!(op, Op::Setattr { set, .. } if set.size == Some(0));
         !empties && cleared_by(op).is_some_and(|(ino, bytes)| self.step_end(ino, bytes).is_some())
     }
 
-    /// Where the next step ends, if clearing `bytes` needs one.  Apply reports an error.
+    /// The offset up to which the next `Op::CopyExtents` should copy; None if clearing `bytes`
+    /// needs few enough copies for one log entry.  An error gives None too, because apply reports
+    /// it.
     fn step_end(&self, ino: InodeNo, bytes: Range<u64>) -> Option<u64> {
         snapshot::next_to_copy(&self.mounts.store.meta().read(), ino, bytes).ok()?
     }
 
-    /// Commits copies until the mutation needs only a few more.  Fails at once if all do not fit.
+    /// Before a large truncation or fallocate, commits the copies that snapshots need until only a
+    /// few are left.  Fails at once if they cannot all fit; if space runs out later, frees them
+    /// again.
     pub(super) async fn copy_extents(&self, request: &mut MutationRequest) -> FsResult<()> {
         let Some((ino, bytes)) = cleared_by(&request.op) else {
             return Ok(());
         };
+        // Each committed step renews the deadline, so a changed one shows that copies were made.
         let deadline = request.deadline;
         let copied = self.copy_in_steps(request, ino, bytes).await;
         // Without a step of its own, any copies are those of another request.
@@ -105,8 +112,9 @@ impl Client {
         copied
     }
 
-    /// Each step renews the deadline.  Steps go one at a time, so that the entries of other writers
-    /// come between them.
+    /// Commits `Op::CopyExtents` entries for `bytes`, one at a time so that other writers get
+    /// theirs in between.  Each renews the request's deadline.  Starts over if a new snapshot needs
+    /// more copies.
     async fn copy_in_steps(
         &self,
         request: &mut MutationRequest,

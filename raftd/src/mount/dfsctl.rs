@@ -56,7 +56,7 @@ const BATCH_PAUSE: Duration = Duration::from_millis(1);
 /// The most recent inodes that a batch announces together, and as many future ones.
 const NEW_MAX: u64 = 8192;
 
-/// The inodes whose names or permissions `msg` may make wrong in a cache.
+/// The inodes whose cached names or permissions the request in `msg` may make stale.
 fn changed_inodes(msg: &FusedToRaftd) -> InodeSet {
     let FusedToRaftd::Req { op, .. } = msg else {
         return InodeSet::default();
@@ -103,19 +103,22 @@ impl Client {
         self.slot.is_some()
     }
 
+    /// The next unassigned inode number; 0 if the superblock is unreadable.
     pub(super) fn next_ino(&self) -> u64 {
         superblock::load(&self.mounts.view()).map_or(0, |sup| sup.next_ino.0)
     }
 
-    /// Whether `msg` needs `announce_batch`.
+    /// Whether `msg` may make caches on other nodes stale while the leader is distant.  To save
+    /// round trips, `announce_batch` then has them recalled for many requests at once.
     pub(super) fn starts_batch(&self, msg: &FusedToRaftd) -> bool {
         let scope = changed_inodes(msg);
         let read_index = &self.mounts.read_barrier;
         !scope.is_empty() && read_index.is_left_to_leader(&Op::any_change_to(scope))
     }
 
-    /// Returns `first` and the messages behind it, once no other node caches what they change.
-    /// `first_new` is `next_ino` at the start of the connection.
+    /// Reads the requests that dfsctl has sent after `first`, and has the leader recall what they
+    /// change from other nodes' caches, in one round trip.  Returns them all, to be dispatched.
+    /// `first_new` is the next unassigned inode number at the start of the connection.
     pub(super) fn announce_batch(
         &self,
         first: Imsg<FusedToRaftd>,
@@ -149,8 +152,8 @@ impl Client {
         Ok(batch)
     }
 
-    /// Converts Stage or Transaction to a log operation.  Their paths would let a fused leave its
-    /// subtree.
+    /// Converts Stage or Transaction to a log operation.  Only dfsctl may send them, because their
+    /// paths would let a fused leave its subtree.
     pub(super) fn to_transaction_op(&self, op: FsOp) -> FsResult<Op> {
         if !self.is_dfsctl() {
             return Err(FsError::NoPermission);

@@ -35,6 +35,7 @@ const SLOTS: usize = 16;
 pub(super) struct UsedDirs(Mutex<Vec<(InodeNo, Instant)>>);
 
 impl UsedDirs {
+    /// Marks `dir` as in use for `USED_FOR`, unless `SLOTS` other directories are.
     pub fn note(&self, dir: InodeNo) {
         let mut dirs = self.0.lock();
         let now = Instant::now();
@@ -53,7 +54,9 @@ impl UsedDirs {
 }
 
 impl Client {
-    /// Call this after the invalidations of another client's entry are queued.
+    /// Queues for fused the new attributes of the directories that another client's entry has
+    /// changed, if this mount is using them; that saves it a request.  Call it after queuing the
+    /// invalidations.
     pub(super) fn queue_dir_attrs(&self, applied: &Applied) {
         // Speculative changes would not be as of this index.
         if self.mounts.ahead.is_enabled() {

@@ -24,7 +24,8 @@ use common::msg::FsRep;
 use std::sync::Arc;
 
 impl Client {
-    /// Replies from a task, because finding a name means scanning its directory.
+    /// Replies with the current path of `dir` in this mount.  That runs in a task, because finding
+    /// a name means scanning its directory.
     pub(super) fn serve_dir_path(self: &Arc<Self>, id: ReqId, dir: InodeNo) {
         let client = self.clone();
         spawn(async move {
@@ -33,6 +34,8 @@ impl Client {
         });
     }
 
+    /// The path of `dir` relative to the mount's root.  `NotFound` if the directory was removed, is
+    /// not below that root, or has too long a path.
     fn dir_path(&self, dir: InodeNo) -> FsResult {
         let meta = self.mounts.store.meta();
         let root = self.to_global_ino(InodeNo::ROOT)?;

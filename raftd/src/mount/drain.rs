@@ -43,7 +43,9 @@ use std::time::Duration;
 const POLL: Duration = Duration::from_millis(20);
 
 impl Mounts {
-    /// Task: serves the requests for a drain, one round at a time.
+    /// Task: on request, waits until all changes that this node has accepted have their final
+    /// result. One such drain serves all waiting requests, and starts over if a connection ends
+    /// during it.
     pub(super) async fn serve_drains(self: Arc<Self>) {
         loop {
             let requests = self.locks.drains.next().await;
@@ -52,7 +54,9 @@ impl Mounts {
         }
     }
 
-    /// Returns false if a connection has ended, whose successor may repeat its changes.
+    /// Waits until every change that the mounts and dfsctl have accepted so far has its final
+    /// result; with `mappings`, also dirty mapped pages.  Returns false if a fused disconnects
+    /// meanwhile: its successor may repeat changes, so the caller must drain again.
     async fn drain(&self, mappings: bool) -> bool {
         let began = Instant::now();
         // Without a quorum, a forced writeback would fail, and the kernel would drop its pages.
@@ -82,6 +86,7 @@ impl Mounts {
         true
     }
 
+    /// Whether this node has a quorum and a valid lease on its locks.
     fn is_connected(&self) -> bool {
         self.locks.lease.is_valid() && *self.quorum.borrow()
     }
@@ -93,7 +98,8 @@ impl Mounts {
         }
     }
 
-    /// Calls sync(2) on OpenBSD, and does nothing on Linux.  No FUSE request waits for a drain.
+    /// Has OpenBSD write back dirty mapped pages with sync(2); does nothing on Linux.  This cannot
+    /// deadlock, because no FUSE request waits for a drain.
     async fn sync_mappings(&self) {
         let dir = self.store.dir().to_owned();
         if let Ok(Err(e)) = spawn_blocking(move || inodes::sync_mappings(&dir)).await {
@@ -101,8 +107,9 @@ impl Mounts {
         }
     }
 
-    /// Refuses all changes until the mounts are drained.  This stands in for the fence of apply
-    /// when the log has no record of the loss, as after the node has rejoined.
+    /// Refuses all new changes until those already accepted have their final result.  Apply does
+    /// that after a lock is lost, but cannot if the log has no record of the loss, as after a
+    /// rejoin.
     pub(super) fn fence_until_drained(self: &Arc<Self>) {
         log_debug!("loss of locks: reported, without a record");
         self.fences.fetch_add(1, Ordering::SeqCst);
@@ -114,11 +121,13 @@ impl Mounts {
         });
     }
 
+    /// Whether `fence_until_drained` is refusing all changes, because a mount has lost a lock.
     pub(super) fn is_fenced(&self) -> bool {
         self.fences.load(Ordering::SeqCst) > 0
     }
 
-    /// Whether this raftd or apply refuses all changes of this node until a drain.  May block.
+    /// Whether all changes of this node are refused, here or by apply, because it has lost a lock
+    /// and has yet to finish the changes made under it.  May block.
     pub fn refuses_changes(&self) -> bool {
         // Metadata that cannot be read raises an alarm.
         let is_displaced = |id| lock::is_displaced(&self.store.meta().read(), id).unwrap_or(false);
@@ -127,7 +136,8 @@ impl Mounts {
 }
 
 impl Client {
-    /// Returns false if the connection ends first.
+    /// Sends fused a Drain with this `number`, and waits until it reports that all its accepted
+    /// changes have their final result.  Returns false if the connection ends first.
     async fn drain(self: &Arc<Self>, number: u64, mappings: bool) -> bool {
         let mut drained = self.drained.subscribe();
         self.push(&RaftdToFused::Drain { number, mappings });
@@ -139,11 +149,14 @@ impl Client {
         true
     }
 
-    /// Handles Drained.  An answer to the previous raftd has a lower number.
+    /// Records that fused has answered the Drain with this `number`.  Only the highest counts: a
+    /// late answer to the previous raftd has a lower one.
     pub(super) fn on_drained(&self, number: u64) {
         self.drained.send_modify(|last| *last = number.max(*last));
     }
 
+    /// Waits until the mutations that this dfsctl has sent before `began` are answered.  If it has
+    /// gone, its remaining requests are refused instead.
     async fn drain_dfsctl(&self, began: Instant) {
         // The socket of a killed dfsctl may still be full of requests.
         if self.control.has_hung_up() {

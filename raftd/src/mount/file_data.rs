@@ -69,7 +69,8 @@ impl From<FsError> for NoData {
 type Paused<'a> = Option<&'a PausedFile<'a>>;
 
 impl Mounts {
-    /// None without a backing file.
+    /// The backing file of `ino` as of the applied log, without predicted changes; None if it has
+    /// none.
     pub(super) fn applied_file(&self, ino: InodeNo) -> FsResult<Option<AppliedFile>> {
         let inode = inode::get(&self.store.meta().read(), ino).map_err(fs_error)?;
         let file = inode.filter(|inode| matches!(inode.contents, Contents::Backing { .. }));
@@ -80,7 +81,9 @@ impl Mounts {
         }))
     }
 
-    /// Calls `read` with the number and the size of the backing file of `ino`, if it has one.
+    /// Calls `read` with the number and the size of the backing file of `ino`; None if it has none.
+    /// Unless that file is `paused`, fails with `Changing` if it has queued changes or changes
+    /// meanwhile.
     fn read_file<T>(
         &self,
         ino: InodeNo,
@@ -160,7 +163,9 @@ impl Client {
         }
     }
 
-    /// Has a read repeated unless the latest size of its file `is_valid`.
+    /// Checks that the file's latest size, including predicted writes, passes `is_valid`.
+    /// Otherwise the read has seen an outdated size, and the error says what to wait for before a
+    /// retry.
     fn check_size(&self, ino: InodeNo, is_valid: impl Fn(u64) -> bool) -> Result<(), NoData> {
         let latest = inode::load(&self.mounts.view(), ino).map_err(fs_error)?;
         if is_valid(latest.size()) || matches!(latest.contents, Contents::Inline(_)) {
@@ -172,7 +177,8 @@ impl Client {
         }
     }
 
-    /// Repeats a request for which `contents` had no result, and replies.
+    /// Repeats a read that has had no result because of `cause`, without blocking the channel's
+    /// thread, and replies.
     pub(super) fn read_later(
         self: &Arc<Self>,
         id: ReqId,
@@ -191,8 +197,9 @@ impl Client {
         });
     }
 
-    /// Reads with the file paused.  If the data are corrupt, reports them and waits for their
-    /// repair, or fails with EIO at the deadline.
+    /// Repeats a read until it has a result, with changes to its backing file held back.  If the
+    /// data are corrupt, reports them and waits for their repair, or fails with EIO at the
+    /// deadline.
     async fn read_paused(
         &self,
         id: ReqId,
@@ -237,7 +244,8 @@ impl Client {
         }
     }
 
-    /// Waits for the queue of a backing file, as a step of request `id`.
+    /// Waits until the changes queued for a backing file are done, and holds back later ones until
+    /// the result is dropped.  Request `id` is shown as waiting for the disk meanwhile.
     pub(super) async fn pause_file(
         &self,
         id: ReqId,
@@ -366,7 +374,9 @@ impl Client {
         }
     }
 
-    /// Repeats a revocation that may have overtaken the descriptor of the backing file `sent`.
+    /// Call this after sending fused a descriptor of the backing file `sent`.  If the inode has
+    /// another file by now, revokes the descriptor, since the first revocation may have preceded
+    /// it.
     pub(super) fn recheck_backing(&self, ino: InodeNo, sent: InodeNo) {
         match self.mounts.applied_file(ino) {
             Ok(Some(file)) if file.number != sent => self.revoke_backing(ino, file.number),
@@ -374,6 +384,9 @@ impl Client {
         }
     }
 
+    /// Sends fused a descriptor of the backing file of `ino` if it lacks one, so that it can read
+    /// the file itself.  None if nothing was sent; that is no error, as fused then reads through
+    /// raftd.
     fn send_backing(&self, ino: InodeNo) -> Option<()> {
         let is_owed = std::mem::take(&mut self.open.lock().get_mut(&ino)?.lacks_backing);
         let local = self.to_local_ino(ino).filter(|_| is_owed)?;

@@ -62,7 +62,8 @@ impl Search {
 }
 
 impl SubtreeFiles {
-    /// Whether the last search has found `ino`.  None if it has not, but began before `index`.
+    /// Whether the last search of the subtree has found `ino`.  None if a new search is needed: it
+    /// has not found `ino`, but began before log `index`.
     fn cached(&self, ino: InodeNo, index: u64) -> Option<bool> {
         let last = self.last.lock();
         (last.has(ino) || last.index >= index).then(|| last.has(ino))
@@ -95,7 +96,9 @@ impl SubtreeFiles {
 }
 
 impl Client {
-    /// Serves the lookup of "." in `ino`.  The handle may be from another node, and new.
+    /// Serves the lookup of "." in `ino`, by which the kernel resolves an NFS file handle.  The
+    /// handle may be from another node or guessed, so an unknown inode is first checked to be in
+    /// this mount.
     pub(super) async fn serve_handle(self: Arc<Self>, id: ReqId, ino: InodeNo, deadline: Instant) {
         let is_given = self.known.lock().is_recorded(ino);
         if !is_given && ino != InodeNo::ROOT {
@@ -153,6 +156,8 @@ impl Client {
         self.subtree_files.contains(ino, index, search).await
     }
 
+    /// Finds all inodes below `root` that are not directories.  Reads the directories in small
+    /// batches, because holding the metadata lock blocks apply.
     fn search_subtree(&self, root: InodeNo) -> FsResult<Search> {
         let index = self.applied();
         let mut found = HashMap::new();

@@ -72,11 +72,15 @@ pub(super) struct GateState {
 }
 
 impl GateState {
+    /// Whether no caching may be granted now: the connection has ended, or fused has yet to confirm
+    /// a recall that is overdue.
     fn is_suspended(&self) -> bool {
         self.has_ended || self.unconfirmed.range(..=self.last_late).next().is_some()
     }
 
-    /// Linux also discards the replies that are on their way, and with them their TTLs.
+    /// Invalidates the kernel's attributes of all directories that have a long TTL (open gates), so
+    /// that it uses no cached name in them without asking.  Linux also discards the replies that
+    /// are on their way, and with them their TTLs.
     fn close_all(&mut self) {
         let open = std::mem::take(&mut self.open);
         if let Some(notifier) = self.notifier.as_ref().filter(|_| !open.is_empty()) {
@@ -96,7 +100,7 @@ impl Gates {
         self.lock().notifier = notifier;
     }
 
-    /// Handles Recalled.
+    /// Records that fused has completed the recall with this `number`, and wakes its waiter.
     pub fn confirm(&self, number: u64) {
         if let Some(confirmed) = self.lock().unconfirmed.remove(&number) {
             confirmed.send_replace(true);
@@ -105,7 +109,8 @@ impl Gates {
 }
 
 impl Client {
-    /// Handles `Claim::Gates`, which precedes all requests.
+    /// Lets this mount cache names and permissions under the read lease, after fused has declared
+    /// that it answers recalls (`Claim::Gates`).  That claim precedes all requests.
     pub(super) fn begin_gates(self: &Arc<Self>) {
         if !std::mem::replace(&mut self.gates.lock().is_used, true) {
             self.lease().add_holder(self.id.0, self.clone());
@@ -114,7 +119,8 @@ impl Client {
         }
     }
 
-    /// Closes all gates, and the descriptor, which would keep the mount alive after fused dies.
+    /// Ends this mount's caching when its connection ends: invalidates the directories with a long
+    /// TTL, and closes raftd's descriptor of the mount, which would keep it alive after fused dies.
     pub(super) fn end_gates(&self) {
         let mut gates = self.gates.lock();
         gates.close_all();
@@ -126,8 +132,9 @@ impl Client {
         self.lease().remove_holder(self.id.0, ttls_end);
     }
 
-    /// The grant for the names in `dir` and the permissions of `inodes`.  `gate` is the mount-local
-    /// number of `dir` if the reply has its attributes.
+    /// Grants caching of the names in `dir` and the permissions of `inodes`, and returns for how
+    /// long. `gate` is the mount-local number of `dir` if the reply has its attributes.  Its names
+    /// may then be cached until raftd invalidates those attributes.
     pub(super) fn grant_gated(
         &self,
         gates: &mut GateState,
@@ -160,7 +167,8 @@ impl Client {
         grant
     }
 
-    /// Task: while gates are open, has the lease renewed, and closes them before it ends.
+    /// Task: while the kernel caches directories with a long TTL (open gates), has the read lease
+    /// renewed, and invalidates them before it ends.
     async fn watch_gates(self: Arc<Self>) {
         while !self.gates.lock().has_ended {
             match self.check_gates() {
@@ -170,7 +178,9 @@ impl Client {
         }
     }
 
-    /// Returns the time until the next check; None if all gates are closed.
+    /// Invalidates the directories with a long TTL if the read lease is about to end or they are
+    /// idle, and otherwise asks for its renewal when due.  Returns the time until the next check;
+    /// None if no such directory is left.
     fn check_gates(&self) -> Option<Duration> {
         let mut gates = self.gates.lock();
         let now = now();
@@ -188,7 +198,9 @@ impl Client {
         Some(RENEWAL_POLL.min(left - GATE_MARGIN))
     }
 
-    /// Waits for fused to confirm recall `number`, or else until no gate is open.
+    /// Waits for fused to confirm recall `number`.  If that is late, raftd stops granting,
+    /// invalidates the directories with a long TTL itself, and waits at most until the short TTLs
+    /// have run out.
     async fn await_recall(self: Arc<Self>, number: u64, mut confirmed: watch::Receiver<bool>) {
         let is_suspended = self.gates.lock().is_suspended();
         if !is_suspended && timeout(RECALL_TIMEOUT, confirmed.changed()).await.is_ok() {
@@ -208,6 +220,8 @@ impl Client {
 }
 
 impl Holder for Client {
+    /// Tells fused to drop the cached names and permissions in `scope`, and returns a future that
+    /// ends when they are gone.  None if the kernel knows none of those inodes.
     fn recall(self: Arc<Self>, scope: &CacheScope) -> Option<Release> {
         let inodes = scope.names.inodes().chain(scope.access.inodes());
         let mut inodes = inodes.take(CHECKED_MAX + 1).enumerate();
@@ -232,6 +246,7 @@ impl Holder for Client {
         Some(self.await_recall(number, confirmed).boxed())
     }
 
+    /// Tells fused when the read lease, under which it caches names and permissions, now ends.
     fn note_renewal(&self) {
         // Under this lock, no earlier end can follow a Recall of everything.
         let _order = self.gates.lock();

@@ -50,14 +50,16 @@ impl Recall {
 #[derive(Default)]
 pub struct GuardRecalls(Mutex<BTreeMap<(InodeNo, Holder), Recall>>);
 
-/// The holder of `held`, if that is the part of a guard that a mount yields.
+/// The session and mount that hold `held`, if it is the guard of an SQLite database: the lock that
+/// a mount gives up when another one waits for it.
 fn guard_holder(held: &Lock) -> Option<Holder> {
     let is_yielded = held.is_guard() && held.range.overlaps(&LockRange::WAL_GUARD);
     is_yielded.then_some((held.owner.session, held.owner.mount))
 }
 
 impl GuardRecalls {
-    /// The logs whose guards have been asked for lately.
+    /// The SQLite write-ahead logs whose guard lock another mount has asked for within
+    /// `WANTED_FOR`.
     pub fn inodes(&self) -> BTreeSet<InodeNo> {
         let recalls = self.0.lock();
         let recent = recalls.iter().filter(|(_, recall)| recall.is_recent());
@@ -71,6 +73,8 @@ impl GuardRecalls {
         (recall.fence == held.index && recall.is_recent()).then(|| recall.first.elapsed())
     }
 
+    /// Records a request for the guard that `holder` has on `ino` with this fencing number.  A
+    /// repeated request keeps the time of the first, so that `age` shows the entire wait.
     fn note(&self, ino: InodeNo, holder: Holder, fence: u64) {
         let mut recalls = self.0.lock();
         let last = Instant::now();
@@ -88,7 +92,8 @@ impl GuardRecalls {
 }
 
 impl Mounts {
-    /// Handles the recall of a guard on `ino` by the log entry at `index`.
+    /// Records that the log entry at `index` asks `holder` to give up its lock on the SQLite
+    /// write-ahead log `ino`, so that a long wait for it can be reported.
     pub(super) fn note_guard_recall(&self, ino: InodeNo, holder: Holder, index: u64) {
         let locks = lock::get(&self.store.meta().read(), ino).unwrap_or_default();
         // The store can be ahead of this entry, and then have a guard that nobody has asked for.

@@ -29,6 +29,7 @@ pub(super) struct KnownInodes {
 }
 
 impl KnownInodes {
+    /// A set that contains every inode, for a client whose known inodes are not tracked.
     pub fn all() -> KnownInodes {
         KnownInodes {
             bitmaps: HashMap::new(),
@@ -50,17 +51,21 @@ impl KnownInodes {
         true
     }
 
+    /// Whether the kernel may have cached `ino`.  True for any inode once there are too many to
+    /// track.
     pub fn has(&self, ino: InodeNo) -> bool {
         self.count > KNOWN_MAX || self.is_recorded(ino)
     }
 
-    /// Like `has`, but false for an inode that is only assumed to be known.
+    /// Whether `add` has recorded `ino`.  Unlike `has`, this is false for all inodes once there are
+    /// too many to track.
     pub fn is_recorded(&self, ino: InodeNo) -> bool {
         let (key, bit) = position(ino);
         self.bitmaps.get(&key).is_some_and(|bits| bits & bit != 0)
     }
 }
 
+/// The key of the bitmap that has `ino`, and the mask of its bit.
 fn position(ino: InodeNo) -> (u64, u64) {
     (ino.0 / 64, 1 << (ino.0 % 64))
 }

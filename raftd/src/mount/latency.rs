@@ -51,6 +51,7 @@ pub struct MountStats {
 }
 
 impl Client {
+    /// Stores fused's answer to GetLatencies, and wakes the callers of `stats`.
     pub(super) fn set_latencies(&self, latencies: Box<Latencies>) {
         let answers = &self.latency_queries.answers;
         answers.send_modify(|last| *last = (last.0 + 1, latencies));
@@ -60,6 +61,7 @@ impl Client {
         *self.latency_queries.hang.lock() = hang;
     }
 
+    /// Stores fused's list of the former lock holders whose changes it refuses.
     pub(super) fn set_fenced(&self, mut holders: Vec<FencedHolder>) {
         holders.truncate(FENCED_MAX);
         *self.latency_queries.fenced.lock() = holders;
@@ -69,6 +71,8 @@ impl Client {
         *self.latency_queries.traffic.lock() = traffic;
     }
 
+    /// Asks fused for its statistics, and waits for them until `until`.  Without an answer, or if
+    /// too many earlier queries are unanswered, returns the last ones with `responds` false.
     async fn stats(&self, until: Instant) -> MountStats {
         let LatencyQueries {
             sent,

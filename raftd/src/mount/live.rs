@@ -29,7 +29,8 @@ use tokio::sync::watch;
 pub(super) type LiveMounts = HashMap<MountKey, Option<Arc<Client>>>;
 
 impl Mounts {
-    /// Adopts the parent's list of live mounts.
+    /// Replaces the list of kernel mounts with the one from the parent process.  A new mount is
+    /// registered for locks; one that is gone loses its locks once its last mutations are proposed.
     pub fn set_live(self: &Arc<Self>, keys: &[MountKey]) {
         let mut live = self.live.lock();
         let gone: Vec<_> = live.extract_if(|key, _| !keys.contains(key)).collect();
@@ -56,7 +57,8 @@ impl Mounts {
         self.orphaned.notify_one();
     }
 
-    /// Makes `client` the latest of its mount, and tells it when the previous one is finished.
+    /// Makes `client` the current connection of the mount `key`.  It inherits the root directory of
+    /// the previous connection, and a signal for when that has proposed its last mutation.
     pub(super) fn set_latest(&self, key: MountKey, client: &Arc<Client>) {
         let mut live = self.live.lock();
         let old = live
@@ -67,6 +69,8 @@ impl Mounts {
         *client.predecessor.lock() = old.map(|old| old.finished.subscribe());
     }
 
+    /// Whether the parent process lists this kernel mount as existing, with or without a
+    /// connection.
     pub(super) fn is_live(&self, key: MountKey) -> bool {
         self.live.lock().contains_key(&key)
     }
@@ -76,12 +80,14 @@ impl Mounts {
         self.live.lock().values().flatten().cloned().collect()
     }
 
-    /// `finished` of the mounts that are gone, and may not have finished.
+    /// For each mount that is gone but may still be proposing mutations, a signal for when it is
+    /// done.
     pub(super) fn ending_connections(&self) -> Vec<watch::Receiver<bool>> {
         self.ending.lock().clone()
     }
 
-    /// Whether every live mount is connected and has claimed its open files.
+    /// Whether every live mount is connected and has told raftd which files it has open.  Until
+    /// then any file may be open, so no unlinked file may be released.
     pub(super) fn knows_open_files(&self) -> bool {
         let latest: Vec<_> = self.live.lock().values().cloned().collect();
         let is_resumed = |client: Arc<Client>| client.is_ready() && !self.is_detached(&client);
@@ -97,6 +103,8 @@ impl Mounts {
     }
 }
 
+/// Waits until a connection has ended and proposed its last mutation.  None means no connection,
+/// and a dropped sender that the connection is gone.
 pub(super) async fn wait_finished(finished: Option<watch::Receiver<bool>>) {
     if let Some(mut finished) = finished {
         let _ = finished.wait_for(|is| *is).await;
@@ -109,7 +117,8 @@ impl Client {
         *self.finished.borrow()
     }
 
-    /// Ends a detached client whose backlog is empty.
+    /// Ends a detached client whose backlog is empty.  A dfsctl loses its locks.  A fused is marked
+    /// as finished after the mount's previous connection, which lets the next one begin.
     pub(super) async fn finish_connection(&self) {
         if self.key.is_none() {
             return self.mounts.locks.unregister(self.locker);

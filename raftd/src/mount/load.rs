@@ -40,8 +40,9 @@ pub(super) struct LoadState {
 }
 
 impl Mounts {
-    /// Counts for the time of the query.  A subject may have a row for each mount.  The caller must
-    /// not cancel this.
+    /// Counts the requests of all mounts and dfsctl clients for the duration of `query`, for dfsctl
+    /// top.  A user, process or inode may have a row for each mount.  The caller must not cancel
+    /// this.
     pub async fn measure_load(&self, query: Query) -> Report {
         let window = self.meter.open(query);
         let clients = self.kernels();
@@ -63,7 +64,8 @@ impl Mounts {
 }
 
 impl Client {
-    /// The report of this fused, with global inode numbers.  None if it is late.
+    /// Has this fused count its requests for the duration of `query`, and returns its report with
+    /// global inode numbers.  None if it is late.
     async fn measure_load(&self, query: Query) -> Option<Report> {
         let number = self.mounts.next_load_query.fetch_add(1, Relaxed);
         let (sender, answer) = oneshot::channel();
@@ -85,6 +87,7 @@ impl Client {
         Some(report)
     }
 
+    /// Passes fused's report to the load query `number`, unless that has timed out.
     pub(super) fn load_measured(&self, number: u64, report: Report) {
         if let Some(sender) = self.load.queries.lock().remove(&number) {
             let _ = sender.send(report);

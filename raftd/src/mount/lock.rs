@@ -63,7 +63,8 @@ impl Mounts {
         }
     }
 
-    /// Task: tells each fused of the renewals of the lease, without which its locks are in doubt.
+    /// Task: tells each fused whenever this node's lease on its locks is renewed.  Without that,
+    /// fused must assume that its locks may be lost.
     pub(super) async fn announce_lease(self: Arc<Self>) {
         loop {
             self.locks.lease.renewed().await;
@@ -73,6 +74,8 @@ impl Mounts {
 }
 
 impl Client {
+    /// Tells fused until when its locks are certain to be held.  Nothing is sent before the locks
+    /// that it has claimed on this connection are checked, or if the mount's locks are local.
     pub(super) fn send_lease(&self) {
         // A lease vouches for all locks whose loss has not been reported.
         if !self.conf.local_lock && self.has_checked_locks() {
@@ -93,6 +96,8 @@ impl Client {
         }
     }
 
+    /// Serves a lock, unlock or lock test (F_GETLK).  Locks and unlocks are proposed in the order
+    /// of their arrival, and answered when the log has decided them.
     pub(super) async fn serve_lock(
         self: Arc<Self>,
         id: ReqId,
@@ -172,8 +177,9 @@ impl Client {
         }
     }
 
-    /// Waits for the mount's earlier lock requests.  One that `releases` a lock also waits for the
-    /// backlogs, because the next holder must see all acknowledged writes, to any file.
+    /// Waits until the mount's earlier lock requests are proposed, and returns a guard that holds
+    /// back later ones.  A request that `releases` a lock also waits until all mounts have proposed
+    /// their acknowledged writes, to any file, because the next holder must see them.
     async fn take_turn(&self, releases: bool) -> FsResult<MutexGuard<'_, ()>> {
         let is_repeated = !self.is_ready();
         let turn = self.lock_order.lock().await;
@@ -194,8 +200,9 @@ impl Client {
         }
     }
 
-    /// A killed holder may have left a slow call behind on another mount, which may not be in the log
-    /// yet.  On this mount, fused has waited for such calls.
+    /// Before an unlock: waits for the mutations on other mounts that are older than
+    /// `ABANDON_AFTER`.  A killed lock holder may have left such a call behind, which may not be in
+    /// the log yet.  On this mount, fused has waited for such calls.
     async fn await_abandoned(&self, clients: &[Arc<Client>]) {
         let Some(since) = Instant::now().checked_sub(ABANDON_AFTER) else {
             return;
@@ -207,8 +214,8 @@ impl Client {
         }
     }
 
-    /// A node with `ahead yes` does not protect its programs, because the loss of any lock loses
-    /// the operations that it has acknowledged early.
+    /// Returns `range`, but refuses the lock that keeps a running program from being overwritten if
+    /// this node has `ahead yes`: losing any lock would lose the operations acknowledged early.
     fn range_to_lock(&self, range: LockRange) -> FsResult<LockRange> {
         match range {
             LockRange::EXEC if self.mounts.ahead.is_enabled() => Err(FsError::Unsupported),

@@ -95,6 +95,8 @@ impl Mounts {
         }
     }
 
+    /// Determines whether the file system, without the reserve for root, is nearly full, and which
+    /// directory quotas are.
     fn find_low_space(&self) -> Result<LowSpace, MetaError> {
         let reader = self.store.meta().read();
         let sup = superblock::find(&reader)?.unwrap_or_default();
@@ -108,6 +110,7 @@ impl Mounts {
         self.low_space.lock().disk
     }
 
+    /// Whether the file system or any directory quota is nearly full.
     pub(super) fn is_any_low(&self) -> bool {
         self.low_space.lock().is_any()
     }

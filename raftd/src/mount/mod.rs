@@ -322,6 +322,7 @@ impl Mounts {
         })
     }
 
+    /// Spawns the background tasks that all mounts share.
     pub fn start(self: &Arc<Self>) {
         spawn(self.clone().watch_quorum());
         spawn(self.clone().announce_lease());
@@ -335,6 +336,7 @@ impl Mounts {
         spawn(self.clone().propose_atimes());
     }
 
+    /// All attached clients, including those of dfsctl.
     fn all(&self) -> Vec<Arc<Client>> {
         self.table.read().values().cloned().collect()
     }

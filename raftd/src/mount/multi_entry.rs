@@ -70,7 +70,9 @@ impl Client {
         trim::has_leftover(&self.mounts.store.meta().read(), ino).unwrap_or(false)
     }
 
-    /// Completes the `rest` and replies to request `id`.  `first` is the first entry's result.
+    /// Completes a fallocate or truncate whose first log entry had the index and result `first`,
+    /// and replies to request `id`.  A truncate only waits, for a limited time, for its blocks to
+    /// be freed.
     pub(super) async fn finish(
         self: Arc<Self>,
         id: ReqId,

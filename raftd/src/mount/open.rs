@@ -46,6 +46,8 @@ impl Client {
         self.mounts.after_pending(ino, reply);
     }
 
+    /// Serves a lookup after a read barrier, and pins the inode, so that it survives an unlink
+    /// until fused releases it.
     pub(super) async fn serve_lookup_current(
         self: Arc<Self>,
         id: ReqId,
@@ -64,7 +66,9 @@ impl Client {
         self.reply_cacheable(id, index, found, None);
     }
 
-    /// Read barrier for a directory and the inode that `name` has in it.
+    /// Passes a read barrier for the directory `parent` and the inode that `name` has in it.  If
+    /// the name then refers to an inode that this has not covered, passes another one for all
+    /// inodes.
     pub(super) async fn pass_name_barrier(
         &self,
         id: ReqId,
@@ -87,8 +91,9 @@ impl Client {
         }
     }
 
-    /// Looks up a name and counts a handle on its inode, which then survives an unlink until the
-    /// open that follows.  Retries if it was unlinked before that, unless it is already open here.
+    /// Looks up a name and registers a handle on its inode, which then survives an unlink until the
+    /// open that follows.  If the inode is unlinked before the handle protects it, and is not
+    /// already open here, the lookup is repeated.
     async fn lookup_pin(
         &self,
         id: ReqId,
@@ -99,6 +104,7 @@ impl Client {
         let parent = self.to_global_ino(parent)?;
         for _ in 0..PIN_TRIES {
             let ino = lookup(&self.mounts.view(), parent, name)?.ino;
+            // `false`: this is no open for writing.
             self.wait_present(ino, false, deadline).await?;
             let was_open = self.opened(ino);
             if !was_open && self.is_forfeited(ino, true) {
@@ -212,7 +218,8 @@ impl Client {
         pins.saturating_add_signed(self.unpinned_opens.load(Ordering::Relaxed))
     }
 
-    /// Counts a new handle.  True if an earlier open of the inode has succeeded and is not closed.
+    /// Registers one more handle on `ino`, which keeps it alive after an unlink.  Returns whether
+    /// the inode was already open: an earlier open has succeeded, and a handle remains.
     pub(super) fn opened(&self, ino: InodeNo) -> bool {
         let mut open = self.open.lock();
         let entry = open.entry(ino).or_default();
@@ -221,7 +228,7 @@ impl Client {
         entry.confirmed
     }
 
-    /// Counts the handles that an earlier connection has opened.
+    /// Registers the `count` handles on `ino` that fused has kept from an earlier connection.
     pub(super) fn restore_open(&self, ino: InodeNo, count: u32) {
         if count > 0 {
             let mut open = self.open.lock();
@@ -265,6 +272,7 @@ impl Client {
         }
     }
 
+    /// Handles fused's Release: drops one handle of the mount-local inode `ino`.
     pub(super) fn release(&self, ino: InodeNo) {
         if let Ok(ino) = self.to_global_ino(ino) {
             self.forget_open(ino);

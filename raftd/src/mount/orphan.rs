@@ -43,6 +43,7 @@ pub(super) struct Orphans {
 }
 
 impl Mounts {
+    /// Whether any client of this node has a handle on `ino`.
     pub(super) fn has_open(&self, ino: InodeNo) -> bool {
         self.all().iter().any(|client| client.has_open(ino))
     }
@@ -107,8 +108,9 @@ impl Mounts {
         }
     }
 
-    /// Proposes one batch of releases.  If a dfsctl has died during its transaction, the batch may
-    /// include a staged file that has a name by now.  That needs another release when it loses it.
+    /// Proposes that this node no longer needs these unlinked inodes.  One may have a name by then:
+    /// a file that a dfsctl had staged before it died during its transaction.  Such a file is
+    /// afterwards unmarked as released, because it needs another release when it loses that name.
     fn propose_release(self: &Arc<Self>, inodes: Vec<InodeNo>, permit: Permit) {
         let mounts = self.clone();
         let mut linked = inodes.clone();

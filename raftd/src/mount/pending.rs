@@ -109,7 +109,9 @@ impl Mounts {
         self.pending.lock().contains_key(&ino)
     }
 
-    /// Like `wait_pending`, but without a task.  Only the deadlines of the mutations limit the wait.
+    /// Calls `then` once the mutations of `ino` that are accepted so far are applied or have
+    /// failed; at once if there are none.  It needs no task, and only their own deadlines limit the
+    /// wait.
     pub(super) fn after_pending(&self, ino: InodeNo, then: impl FnOnce() + Send + 'static) {
         let mut pending = self.pending.lock();
         let Some(entry) = pending.get_mut(&ino) else {

@@ -34,6 +34,8 @@ pub enum Prospect {
 }
 
 impl Mounts {
+    /// Records how this node can expect to catch up with the cluster.  On a change, tells each
+    /// fused whether the node is a member.
     pub fn set_prospect(&self, new: Prospect) {
         let is_changed = |old: &mut Prospect| std::mem::replace(old, new) != new;
         if self.prospect.send_if_modified(is_changed) {
@@ -43,6 +45,9 @@ impl Mounts {
 }
 
 impl Client {
+    /// Whether a request that arrives before this connection is served should wait, rather than
+    /// fail at once: there is a quorum or a resync, the mount has `wait yes`, or raftd has only
+    /// just started.
     pub(super) fn waits_for_recovery(&self) -> bool {
         let first_wait = self.conf.timeout.min(FIRST_WAIT_MAX);
         let prospect = *self.mounts.prospect.borrow();
@@ -57,7 +62,8 @@ impl Client {
         }
     }
 
-    /// fused holds mutations until the recovery, so it must refuse them itself.
+    /// Tells fused whether this node is a member of a cluster.  fused holds mutations back until
+    /// this node has caught up, so it must refuse them itself if that will never happen.
     pub(super) fn send_membership(&self) {
         // The borrow keeps concurrent messages in order.
         let prospect = self.mounts.prospect.borrow();

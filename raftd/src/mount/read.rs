@@ -249,9 +249,12 @@ impl Client {
         let seen = self.mounts.store.visible_index();
         let mut applied = self.mounts.applied.clone();
         let pushed = applied.wait_for(|applied| *applied >= seen);
+        // After a timeout the caller goes on without them.
         let _ = timeout_at(deadline, pushed).await;
     }
 
+    /// Looks up `name` in the mount-local directory `parent`, from local state, and records that
+    /// the kernel now knows the inode.
     pub(super) fn lookup(&self, parent: InodeNo, name: &[u8]) -> FsResult {
         let name = match (parent, name) {
             // Nothing above the mount's root is visible.
@@ -353,13 +356,15 @@ impl Client {
         statfs.map(FsRep::Statfs).map_err(fs_error)
     }
 
+    /// Serves SEEK_HOLE if `hole` is set, and otherwise SEEK_DATA.
     fn seek(&self, ino: InodeNo, offset: u64, hole: bool) -> FsResult {
         let ino = self.to_global_ino(ino)?;
         let search = |from| self.search(ino, from, hole).map_err(fs_error);
         seek_with(offset, hole, search).map(FsRep::Offset)
     }
 
-    /// Searches up to `SEEK_STEP` extents from block `from` on; also returns the file's size.
+    /// Searches up to `SEEK_STEP` extents from block `from` on, for a hole if `hole` is set and
+    /// otherwise for data.  Also returns the file's size.
     fn search(&self, ino: InodeNo, from: u64, hole: bool) -> OpResult<(u64, SearchResult)> {
         let reader = self.mounts.view();
         let inode = inode::load(&reader, ino)?;

@@ -24,9 +24,9 @@ use common::msg::RaftdToFused;
 const RANGES_MAX: usize = 4096;
 
 impl Client {
-    /// Sends a ReadLease, if the mount may have one.  Call it after a read barrier.
-    ///
-    /// The invalidations up to the lease's index have been queued, so they precede the message.
+    /// Shares this node's read lease with fused, if the mount may have it, so that fused can open
+    /// unchanged files and report missing names by itself.  Call it after a read barrier: the
+    /// invalidations up to the lease's index are then queued, and precede the message.
     pub(super) fn share_read_lease(&self) {
         let mounts = &self.mounts;
         let is_live_tree = !self.conf.dirty && self.conf.snapshots.is_none();

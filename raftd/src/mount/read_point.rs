@@ -45,7 +45,9 @@ impl ReadPoint {
 }
 
 impl Client {
-    /// Takes the lock that orders replies, if this node has a write delegation.
+    /// Takes the proposer's order lock if this node has a write delegation.  Replies about
+    /// delegated inodes share one log index, so only this lock keeps an older one from following a
+    /// newer one.
     pub(super) fn order_lock(&self) -> Option<MutexGuard<'_, u64>> {
         let is_delegated = self.mounts.ahead.has_delegation();
         is_delegated.then(|| self.mounts.proposer.order())

@@ -127,6 +127,8 @@ impl Client {
         }
     }
 
+    /// Routes a request once this node has caught up and serves the connection.  Fails it if the
+    /// deadline passes, the connection ends, or this node turns out to be no member of a cluster.
     async fn route_after_recovery(self: Arc<Self>, request: Request, deadline: Instant) {
         let mut ready = self.ready.clone();
         let mut prospect = self.mounts.prospect.subscribe();
@@ -143,8 +145,9 @@ impl Client {
         }
     }
 
-    /// Unlike other requests, statfs fails as soon as recovery is not in sight.  The parent causes
-    /// it during dfsctl restart, and fused cannot hand over while it is unanswered.
+    /// Routes a statfs once the connection is served.  Unlike other requests, it fails as soon as
+    /// the quorum is lost: the parent process causes one during dfsctl restart, and fused cannot
+    /// hand over to its successor while it is unanswered.
     async fn statfs_after_recovery(self: Arc<Self>, request: Request, deadline: Instant) {
         let mut ready = self.ready.clone();
         let mut quorum = self.mounts.quorum.clone();
@@ -217,7 +220,9 @@ impl Client {
         }
     }
 
-    /// Whether the inode of the read `op`, or the one that a lookup finds, `is_uncertain`.
+    /// Whether the read `op` concerns an inode, or looks up one, that may have been changed by a
+    /// log entry whose fate is unknown since the restart.  Always false once this node has caught
+    /// up.
     fn reads_uncertain(&self, op: &FsOp) -> bool {
         let uncertain = &self.mounts.dirty.uncertain;
         if *self.mounts.recovered.borrow() {

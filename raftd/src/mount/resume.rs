@@ -80,22 +80,31 @@ impl Default for Resumption {
 }
 
 impl Client {
+    /// Identifies request `id` across the connections of this mount, so that a repeated request is
+    /// recognized.  None for a dfsctl, which repeats nothing.
     pub(super) fn request_key(&self, id: ReqId) -> Option<RequestKey> {
         self.key.map(|key| (key, id))
     }
 
+    /// Whether this node has caught up with the cluster and serves this connection.
     pub(super) fn is_ready(&self) -> bool {
         *self.ready.borrow()
     }
 
+    /// Whether the locks that fused has claimed on this connection have been checked against the
+    /// log.
     pub(super) fn has_checked_locks(&self) -> bool {
         self.resumption.index.get().is_some()
     }
 
+    /// Whether this is a fused that has not yet finished listing what its mount still relies on.
     pub(super) fn takes_claims(&self) -> bool {
         self.key.is_some() && !*self.resumption.has_all.borrow()
     }
 
+    /// Records what the mount has kept from its previous connection: its root, cached and open
+    /// inodes, locks and snapshot slots.  Closes the connection if the claims come too late or are
+    /// too many.
     pub(super) fn claim(self: &Arc<Self>, claims: Vec<Claim>) {
         let mut owners = self.resumption.owners.lock();
         if !self.takes_claims() || owners.len() + self.open.lock().len() > CLAIMS_MAX {
@@ -131,14 +140,15 @@ impl Client {
         }
     }
 
-    /// Handles Resume.
+    /// Handles Resume, by which fused says that it has listed all that its mount still relies on.
     pub(super) fn end_claims(&self) {
         if self.takes_claims() {
             self.resumption.has_all.send_replace(true);
         }
     }
 
-    /// Handles Retried.
+    /// Handles Retried: fused has repeated its unanswered mutations, so new requests may be served.
+    /// Its open files are now known, so the release of unlinked ones may go on too.
     pub(super) fn end_retries(&self) {
         if self.resumption.index.get().is_some() {
             self.resumption.ready.send_replace(true);
@@ -146,8 +156,9 @@ impl Client {
         }
     }
 
-    /// Admits a request.  One that fused has held precedes those that wait for the connection to
-    /// be served, and is only answered if it has been executed.  A Retry was first `sent` then.
+    /// Takes in a request.  If fused repeats it, `sent` is when it was first sent.  A repeated
+    /// mutation that was executed is only answered; any other, or a repeated lock request, is
+    /// routed at once, ahead of the requests that wait for the connection to be served.
     pub(super) fn receive(self: &Arc<Self>, request: Request, sent: Option<Duration>) {
         if sent.is_some() && matches!(request.op, FsOp::Fsync { .. }) {
             // It has a receipt only if it has reported a loss, so its age does not matter.
@@ -174,11 +185,14 @@ impl Client {
         }
     }
 
-    /// Blocks until the connection is served, or detached.
+    /// Brings a new connection of fused into service: waits until this node has caught up, checks
+    /// the claimed locks, sends Resumed, and blocks until fused has repeated its requests or has
+    /// gone.
     pub(super) fn resume(self: &Arc<Self>) {
         if !wait(self.while_attached(self.wait_caught_up())) {
             return;
         }
+        // This finds the mount's root.  If it is missing, later requests try again.
         let _ = self.to_global_ino(InodeNo::ROOT);
         wait(self.check_locks());
         self.report_earlier_losses();
@@ -202,7 +216,8 @@ impl Client {
         true
     }
 
-    /// Waits for Resume, for this node to catch up, and for the previous connection's mutations.
+    /// Waits until fused has sent all its claims, this node has caught up with the cluster, and the
+    /// mutations of the mount's previous connection have their results.
     async fn wait_caught_up(&self) {
         let mut has_all = self.resumption.has_all.subscribe();
         let _ = has_all.wait_for(|has| *has).await;
@@ -236,7 +251,8 @@ impl Client {
         }
     }
 
-    /// Whether `op` may have been made under a lock whose loss apply does not know.
+    /// Whether `op` must fail because it may have been made under a lock that is lost.  This covers
+    /// only losses that the log has no record of; apply refuses the others itself.
     pub(super) fn is_under_lost_lock(&self, op: &Op) -> bool {
         if op.is_mutation() && self.mounts.is_fenced() {
             return true;
@@ -248,7 +264,8 @@ impl Client {
         lost.iter().any(|(of, _)| *of == ino)
     }
 
-    /// The result of an executed request, with the present attributes.
+    /// Rebuilds the result of a repeated request from the record of its execution, with the inode's
+    /// present attributes.  None if it was not executed.
     fn outcome(&self, receipt: Receipt) -> Option<Outcome> {
         // If the inode is gone by now, ESTALE would make the kernel repeat the call.
         let attr = |ino| {

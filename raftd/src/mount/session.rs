@@ -33,7 +33,8 @@ const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 const BARRIER_PAUSE: Duration = Duration::from_millis(20);
 
 impl Mounts {
-    /// Task: starts the proposer.  Sets `settled` once nothing of the previous raftd is pending.
+    /// Task: resumes the session of the previous raftd or opens a new one, and starts the proposer.
+    /// Sets `settled` once all that the previous raftd left behind is taken over or being released.
     pub async fn start_session(self: Arc<Self>, settled: watch::Sender<bool>) {
         let saved = self.proposer.journal().saved_session();
         let are_mounts_new = !self.proposer.journal().has_had_session();
@@ -77,7 +78,8 @@ impl Mounts {
         }
     }
 
-    /// Ends the commands whose locks the start of a new session would release.
+    /// If a new session would not inherit the locks of dfsctl lock and of hooks, has their commands
+    /// terminated, and waits until they have ended.  They must not run on without their locks.
     async fn end_commands(&self) {
         let node = self.read_barrier.peers().me.node;
         let lease = self.locks.lease.length();
@@ -95,7 +97,8 @@ impl Mounts {
         }
     }
 
-    /// Confirms the inherited losses without a drain, so that no call of a new mount is refused.
+    /// Confirms to the log the lost locks that `session` has inherited, so that apply accepts its
+    /// changes.  For new mounts only: they have no change from under those locks to wait for.
     async fn confirm_losses(&self, session: SessionId) {
         let files = lock::lost_files(&self.store.meta().read(), session);
         for ino in files.unwrap_or_else(|e| self.store.exit_on_error(e, "store")) {
@@ -104,6 +107,7 @@ impl Mounts {
         }
     }
 
+    /// Waits until the log has opened this node's session, and returns its ID.
     pub(super) async fn wait_session(&self) -> SessionId {
         let mut applied = self.applied.clone();
         loop {
@@ -117,6 +121,8 @@ impl Mounts {
         }
     }
 
+    /// Continues the session of the previous raftd if the log's record of it still matches, and
+    /// otherwise forgets it.  Returns whether it continues.
     fn try_resume(&self, saved: SavedSession) -> bool {
         let record = session::session(&self.store.meta().read(), saved.id);
         self.proposer.resume_session(
@@ -125,6 +131,8 @@ impl Mounts {
         )
     }
 
+    /// After resuming `session`, releases what ended with the previous raftd: its write delegation,
+    /// the locks and snapshot pins of clients that have gone, and unlinked files that are not open.
     async fn release_inherited(self: &Arc<Self>, session: SessionId) {
         // The previous raftd may have had a delegation.  Even if it had none, this operation is
         // needed: it follows the fillers, and reinstates an evicted session.

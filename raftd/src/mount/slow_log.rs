@@ -44,6 +44,7 @@ struct Lines {
 }
 
 impl Lines {
+    /// Queues a line, unless `LINES_MAX` were queued in this period; then it is only counted.
     fn add(&mut self, now: Instant, line: impl FnOnce() -> String) {
         self.began.get_or_insert(now);
         self.offered += 1;
@@ -52,6 +53,7 @@ impl Lines {
         }
     }
 
+    /// Starts the count of lines afresh, and queues a line that says how many were omitted, if any.
     fn end_period(&mut self) {
         self.began = None;
         let omitted = std::mem::take(&mut self.offered).saturating_sub(LINES_MAX);
@@ -61,6 +63,7 @@ impl Lines {
         }
     }
 
+    /// Removes and returns the queued lines, after ending the period if it is over.
     fn take(&mut self, now: Instant) -> Vec<String> {
         if self.began.is_some_and(|at| now >= at + PERIOD) {
             self.end_period();
@@ -79,16 +82,19 @@ impl SlowLog {
         }
     }
 
+    /// The time from which a request counts as slow; None if the log is off.
     pub(super) fn limit(&self) -> Option<Duration> {
         let millis = self.limit.get();
         (millis > 0).then(|| Duration::from_millis(millis))
     }
 
+    /// Counts a slow request that has been answered, and queues its line.
     pub(super) fn finished(&self, request: CtlRequest) {
         SLOW_REQUESTS.add(1);
         self.add(request, "waited");
     }
 
+    /// Queues the line for a slow request that is still waiting.
     pub(super) fn unfinished(&self, request: CtlRequest) {
         self.add(request, "unfinished, has waited");
     }
@@ -107,6 +113,7 @@ impl SlowLog {
         });
     }
 
+    /// Writes the queued lines to syslog.
     pub(super) fn write(&self) {
         let lines = self.lines.lock().take(Instant::now());
         for line in lines {

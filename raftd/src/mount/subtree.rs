@@ -52,6 +52,7 @@ fn named(v: &View<'_>, conf: &Mount) -> OpResult<MountRoot> {
     Ok(MountRoot::of(&inode::getattr(v, ino)?).ok_or(FsError::NotDir)?)
 }
 
+/// Whether the directory `root` still exists, and has not been removed.
 fn exists(v: &View<'_>, root: MountRoot) -> OpResult<bool> {
     match inode::getattr(v, root.ino) {
         Err(OpError::Fs(FsError::Stale)) => Ok(false),
@@ -59,7 +60,8 @@ fn exists(v: &View<'_>, root: MountRoot) -> OpResult<bool> {
     }
 }
 
-/// The directory that the mount `conf` shows, given its `Mounts::last_root`.
+/// The directory that the mount `conf` shows: `last`, the one that it has shown so far, as long as
+/// that exists, and otherwise the one at the configured path.
 pub fn shown(v: &View<'_>, conf: &Mount, last: Option<MountRoot>) -> OpResult<MountRoot> {
     match last {
         Some(root) if exists(v, root)? => Ok(root),
@@ -84,7 +86,8 @@ impl Mounts {
         *self.latest(conf)?.last_root.lock()
     }
 
-    /// False while the mount may have a directory that fused has yet to claim.
+    /// Whether it is known which directory the mount shows.  False for a subtree mount whose fused
+    /// has yet to connect and say which directory it has kept.
     pub fn knows_root(&self, conf: &Mount) -> bool {
         match self.latest(conf) {
             _ if !is_subtree(conf) => true,
@@ -147,7 +150,8 @@ impl Client {
         Ok(root.ino)
     }
 
-    /// Returns false if another thread has set the same root already.
+    /// Stores the mount's root directory and, for a subtree mount, sends it to fused.  Returns
+    /// false if another thread has set the same root already.
     fn set_root(&self, root: MountRoot) -> bool {
         // Under this lock, fused learns of each root in order, and before any reply from it.
         let mut last = self.last_root.lock();
@@ -164,6 +168,8 @@ impl Client {
         self.root.swap(root.ino.0, Ordering::SeqCst) != root.ino.0
     }
 
+    /// The text and the remedy of an alarm, unless this mount shows the directory that is at its
+    /// configured path.
     fn subtree_alarm(&self) -> Option<(String, String)> {
         let conf = &self.conf;
         let last = *self.last_root.lock();

@@ -72,6 +72,7 @@ struct Causes {
 }
 
 impl Causes {
+    /// What holds up a request that has reached `step`.
     fn of(&self, step: Wait) -> Wait {
         match step {
             _ if !self.is_recovered => Wait::Recovery,
@@ -101,6 +102,8 @@ impl Entry {
         }
     }
 
+    /// Adds one sample of what the request waits for.  This is the Boyer-Moore majority vote: if
+    /// one cause has most samples, it ends up in `usual`.
     fn vote(&mut self, cause: Wait) {
         self.usual = Some(match self.usual {
             Some((usual, lead)) if usual == cause => (usual, lead.saturating_add(1)),
@@ -159,7 +162,7 @@ impl Client {
         found
     }
 
-    /// Whether a mutation has been waiting since `time` or longer.
+    /// Whether a mutation that arrived at or before `time` is still unanswered.
     pub(super) fn has_mutation_since(&self, time: Instant) -> bool {
         let mut found = false;
         let visit = |entry: &mut Entry| found |= entry.is_mutation && entry.since <= time;
@@ -258,7 +261,8 @@ impl Mounts {
         !has_quorum && self.read_barrier.committed() > self.read_barrier.last_applied()
     }
 
-    /// Reads no metadata, so that a stalled apply or disk cannot block it.
+    /// Works out what holds up each kind of step now, such as a missing quorum, an election or the
+    /// disk.  Reads no metadata, so that a stalled apply or disk cannot block it.
     fn causes(&self) -> Causes {
         let applied = *self.applied.borrow();
         let flushed = *self.store.log().flushed().borrow();

@@ -64,7 +64,8 @@ pub(super) struct Mutation {
 }
 
 impl Client {
-    /// Serves a mutation, once no other mount caches what it makes wrong.
+    /// Serves a request that changes the file system: converts it to a log operation, and proposes
+    /// it once other mounts have dropped the cached names and permissions that it makes stale.
     pub(super) fn mutate(self: &Arc<Self>, request: Request, deadline: Instant) {
         let id = request.id;
         let op = request.op;
@@ -404,6 +405,8 @@ impl Client {
         }
     }
 
+    /// Proposes again a mutation that the leader has postponed because another node was caching
+    /// what it changes.  First waits until the leader has recalled those caches.
     async fn retry_postponed(self: Arc<Self>, mut request: MutationRequest) {
         request.was_postponed = true;
         let read_index = self.mounts.read_barrier.clone();
@@ -449,7 +452,8 @@ impl Client {
         proposer.propose_checked(op, bulk, options, permit, Box::new(done), check);
     }
 
-    /// Converts the result of apply to a reply.  With `opens`, also counts the new handle.
+    /// Converts the result of apply to a reply.  If the request `opens` the file that it creates,
+    /// this also registers the new handle.
     pub(super) fn to_reply(&self, outcome: Outcome, opens: bool) -> FsResult {
         Ok(match outcome? {
             Reply::Done | Reply::SessionStarted => FsRep::Done,

@@ -77,6 +77,8 @@ impl Entry {
         self.is_lost.load(Ordering::SeqCst)
     }
 
+    /// Whether the lock can be released: its client has gone or it is lost, and its command is
+    /// certain to have ended.
     fn is_over(&self) -> bool {
         (self.connections == 0 || self.is_lost()) && self.ended_by <= now()
     }
@@ -101,6 +103,8 @@ pub struct Claim<'a> {
 }
 
 impl Drop for Claim<'_> {
+    /// Counts one connection less.  After the last, the lock is released as soon as its command is
+    /// certain to have ended.
     fn drop(&mut self) {
         if let Some(entry) = self.commands.table.lock().get_mut(&self.locker) {
             entry.connections -= 1;
@@ -130,9 +134,9 @@ impl CommandLocks {
         }
     }
 
-    /// A command that was suspended with its machine runs on until dfsctl notices.  So one whose
-    /// client is still connected gets PROMISE_MARGIN from the end of the outage, and stays fenced
-    /// that long.
+    /// Called while the lease is expired: keeps the lock of each connected command until
+    /// PROMISE_MARGIN after the outage, and so keeps its changes refused.  A command that was
+    /// suspended with its machine runs on until dfsctl notices.
     fn extend_margins(&self) {
         for entry in self.table.lock().values_mut() {
             if entry.connections > 0 && !entry.ended_by.is_zero() {
@@ -141,7 +145,8 @@ impl CommandLocks {
         }
     }
 
-    /// Returns the tasks that release the locks of the commands that have run.
+    /// Removes the entries that satisfy `which`, and releases their locks.  If a command has run,
+    /// that must follow its last changes; returns the tasks that wait for them and then unlock.
     fn remove(&self, which: impl Fn(&Entry) -> bool) -> Vec<JoinHandle<()>> {
         let gone: Vec<_> = self.table.lock().extract_if(|_, it| which(it)).collect();
         let mut releases = Vec::new();
@@ -214,7 +219,8 @@ impl CommandLocks {
         self.is_known.send_replace(true);
     }
 
-    /// Has the commands of an earlier `session` terminated, and waits until they have ended.
+    /// Marks the locks that commands hold in an earlier `session` as lost, so that their clients
+    /// terminate them, and waits until they must have ended.
     pub async fn end_all(&self, session: SessionId, record: &SessionRecord) {
         for (ino, lock, is_held) in self.of_session(session) {
             if is_held {
@@ -238,7 +244,8 @@ impl CommandLocks {
         let _ = self.is_known.subscribe().wait_for(|is| *is).await;
     }
 
-    /// Keeps the lock with this key, if there is one.
+    /// Attaches a connection to the existing lock with this key, if there is one.  The lock is kept
+    /// while the returned claim exists, unless it is lost or released.
     pub fn claim(&self, key: u64) -> Option<Claim<'_>> {
         let mut table = self.table.lock();
         let (locker, entry) = table.iter_mut().find(|(_, entry)| entry.key == key)?;
@@ -250,7 +257,8 @@ impl CommandLocks {
         })
     }
 
-    /// Registers a client for a new lock with this key.
+    /// Creates the entry for a new lock with this key, and attaches the caller's connection to it.
+    /// The lock itself is not requested yet.
     pub fn register(&self, key: u64) -> Claim<'_> {
         let entry = Entry {
             key,
@@ -266,7 +274,8 @@ impl CommandLocks {
         }
     }
 
-    /// Calls `done` with the result of the inherited request of `claim` for a lock on `ino`.
+    /// For a client that has reconnected while waiting for its lock on `ino`: calls `done` with the
+    /// result of the request that it had sent to the previous raftd.
     pub fn resume_wait(&self, claim: &Claim<'_>, ino: InodeNo, done: LockDone) {
         let is_lost = self
             .table

@@ -189,7 +189,9 @@ impl Renewals {
         expires
     }
 
-    /// Records the applied index of each holder that is behind, if it has locks or is awaited.
+    /// Replaces the record of lagging nodes, given each with its applied index.  Keeps those that
+    /// have locks or an awaited delegation, each with the time since which that index has not
+    /// moved.
     fn note_behind(&mut self, holders: Vec<(NodeId, u64)>, now: Duration) {
         let before = std::mem::take(&mut self.behind);
         for (node, applied) in holders {
@@ -200,13 +202,16 @@ impl Renewals {
         }
     }
 
+    /// Whether another node has asked for the write delegation of `node` within the last
+    /// RECALL_GAP.
     fn is_awaited(&self, node: NodeId, now: Duration) -> bool {
         let is_recent = |at: &Duration| now.saturating_sub(*at) < RECALL_GAP;
         self.wanted.get(&node).is_some_and(is_recent)
     }
 
-    /// Whether the holder `node` has applied nothing for too long.  Measured at the last check, so
-    /// that a stall of the leader does not count.
+    /// Whether `node` has applied nothing for too long while it has locks, or a delegation that
+    /// another node awaits.  Measured at the last check, so that a stall of the leader does not
+    /// count.
     fn is_stalled_holder(&self, node: NodeId) -> bool {
         let Some((_, since)) = self.behind.get(&node) else {
             return false;

@@ -50,7 +50,8 @@ fn has_reported_capacity(me: &LocalNode) -> bool {
     }
 }
 
-/// Whether rivals may take the session's locks.  Then a probe alone renews nothing.
+/// Whether the log records that the session's lease has run out, so that other nodes may take its
+/// locks.  A read barrier alone then renews nothing: `Op::RenewLease` must be committed.
 fn is_lapsed(me: &LocalNode, session: SessionId) -> bool {
     let found = lock::is_lapsed(&me.store.meta().read(), session);
     found.unwrap_or_else(|e| me.store.exit_on_error(e, "store"))

@@ -114,6 +114,7 @@ struct Detached {
 }
 
 impl Detached {
+    /// Whether this request is for a lock on `ino`, by this lock owner of this mount.
     fn is_of(&self, mount: u64, ino: InodeNo, owner: u64) -> bool {
         (self.lock.owner.mount, self.ino, self.lock.owner.id) == (mount, ino, owner)
     }
@@ -164,12 +165,14 @@ impl Locks {
         self.add_client(self.new_id(), None, on_loss, false)
     }
 
-    /// Like `register`, for dfsctl lock or a hook.  It has an `id` if the previous raftd knew it.
+    /// Registers dfsctl lock or a hook as a lock client, and returns its ID.  That is `id` if the
+    /// previous raftd knew the client.  `on_loss` is called for each lock that it loses.
     pub fn register_command(&self, id: Option<u64>, on_loss: OnLoss) -> u64 {
         self.add_client(id.unwrap_or_else(|| self.new_id()), None, on_loss, true)
     }
 
-    /// Like `register`, for a mount, which keeps its ID and its locks when it connects again.
+    /// Registers a mount as a lock client under the ID `mount`, and returns that.  A mount keeps
+    /// its ID and its locks when it connects again; `client` is its current connection, if any.
     pub fn register_as(&self, mount: u64, client: Option<ClientId>, on_loss: OnLoss) -> u64 {
         self.add_client(mount, client, on_loss, false)
     }
@@ -178,6 +181,8 @@ impl Locks {
         self.mounts.fetch_add(1, Ordering::Relaxed)
     }
 
+    /// Enters a lock client in the table, and returns `id`.  If it replaces one with the same ID,
+    /// it inherits the note that locks may have to be released when it goes.
     fn add_client(
         &self,
         id: u64,
@@ -214,8 +219,9 @@ impl Locks {
         self.inherit_losses(session);
     }
 
-    /// For a new connection of `mount`: detaches its waits, which fused repeats, and releases the
-    /// locks that are not claimed.  Returns the inodes and owners that keep locks, each with its pid.
+    /// For a new connection of `mount`: releases the locks that fused no longer claims, and keeps
+    /// its waiting requests queued for fused to repeat.  Returns the inodes and owners that keep
+    /// locks, each with its pid.
     pub async fn reclaim(
         self: &Arc<Self>,
         mount: u64,
@@ -247,7 +253,9 @@ impl Locks {
         kept
     }
 
-    /// Records the `waits` of `mount` as detached, and cancels those that are not repeated in time.
+    /// Keeps the waiting requests of a reconnected `mount` in their queues without a caller, so
+    /// that fused can repeat them and keep their places.  Cancels those not repeated within
+    /// DETACHED_MAX.
     fn detach(self: &Arc<Self>, mount: u64, waits: impl Iterator<Item = (InodeNo, Lock)>) {
         let locks = self.clone();
         let since = Instant::now();
@@ -262,6 +270,8 @@ impl Locks {
         }
     }
 
+    /// Proposes to cancel the waiting requests from a mount's previous connection that satisfy
+    /// `which`.
     async fn cancel_detached(&self, which: impl Fn(&Detached) -> bool) {
         while self.table.lock().detached.iter().any(&which) {
             let permit = self.proposer.acquire(0).await;
@@ -331,9 +341,9 @@ impl Locks {
         }
     }
 
-    /// Like `unregister`, for a client whose command has run and ended.  The lock is released only
-    /// after that command's changes, which may be waiting in any mount.  A command that was ended
-    /// because its lock `is_lost` may not yet have written back its mappings.
+    /// Removes a client whose command has run and ended, and returns the task that releases its
+    /// lock, if any.  That first waits for the command's changes, which may be queued in any mount
+    /// and, if the command was ended because its lock `is_lost`, in its dirty mappings.
     pub fn end_command(self: &Arc<Self>, client: u64, is_lost: bool) -> Option<JoinHandle<()>> {
         let locks = self.clone();
         let release = async move {
@@ -343,7 +353,8 @@ impl Locks {
         self.remove_client(client).then(|| spawn(release))
     }
 
-    /// Returns whether the client may have locks.
+    /// Removes a lock client and fails its pending requests.  Returns whether it may still have
+    /// locks, which the caller must release.
     fn remove_client(self: &Arc<Self>, mount: u64) -> bool {
         let (left, dropped) = {
             let mut table = self.table.lock();
@@ -352,10 +363,12 @@ impl Locks {
             (left, table.drain(|waiter| waiter.mount == mount))
         };
         fail_all(dropped);
+        // This may have been the last command that the confirmation of lost locks was waiting for.
         self.reset();
         left.is_some_and(|mount| mount.used.load(Ordering::Relaxed))
     }
 
+    /// Proposes to drop all locks and waiting requests of a client, without waiting for the result.
     async fn unlock_client(&self, mount: u64) {
         let op = Op::UnlockMount { mount };
         self.propose(op, Box::new(|_, _| {})).await;
@@ -366,6 +379,8 @@ impl Locks {
         self.queue(op, (None, true), permit, done);
     }
 
+    /// Proposes a lock operation without a deadline.  With `client`, it can share a log entry with
+    /// the writes of that mount.  Unless it is `awaited`, it may wait for a batch.
     fn queue(
         &self,
         op: Op,
@@ -522,7 +537,8 @@ impl Locks {
         }
     }
 
-    /// Takes from lapsed sessions the locks that conflict with `request`, waiting up to `limit`.
+    /// If sessions whose lease has run out hold locks that conflict with `request`, commits an
+    /// entry that takes those locks away, waiting up to `limit`.
     pub async fn contest(&self, ino: InodeNo, request: LockRequest, limit: Duration) {
         let is_needed = |session| {
             let v = self.store.meta().read();
@@ -534,6 +550,7 @@ impl Locks {
         };
         if self.proposer.session().is_some_and(is_needed) {
             let op = Op::ContestLocks { ino, request };
+            // After a failure the locks simply still count as held.
             let _ = self.proposer.commit(op, limit).await;
         }
     }
@@ -564,6 +581,8 @@ impl Locks {
         self.proposer.commit(op, NO_DEADLINE).await.map(drop)
     }
 
+    /// Cancels the waiting lock request `ticket` in a task.  The result is ignored: the request may
+    /// have been granted meanwhile, and the requester learns either outcome from the log.
     pub fn cancel_later(self: &Arc<Self>, ino: InodeNo, ticket: u64) {
         let locks = self.clone();
         spawn(async move { locks.cancel_at(ino, ticket).await });
@@ -642,6 +661,7 @@ impl LockTable {
         self.last
     }
 
+    /// Removes and returns the pending requests that satisfy `which`, and forgets their tickets.
     fn drain(&mut self, which: impl Fn(&LockWaiter) -> bool) -> Vec<LockWaiter> {
         let gone = self.requests.extract_if(|_, waiter| which(waiter));
         let gone = gone.map(|(_, waiter)| waiter).collect();

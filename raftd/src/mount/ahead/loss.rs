@@ -45,7 +45,8 @@ pub(super) struct Losses {
 }
 
 impl Mounts {
-    /// If apply found this node's write delegation lost, discards and logs all operations under it.
+    /// If apply has rejected this node's acknowledged operations because their write delegation has
+    /// ended, fails them, drops their predicted results, and logs them as lost.
     pub(super) fn check_loss(&self, applied: &Applied) {
         let is_lost = |verdict: &Verdict| *verdict == Verdict::DelegationLost;
         let lost = applied.verdicts.iter().position(is_lost);
@@ -89,7 +90,8 @@ impl Mounts {
         self.invalidate(index);
     }
 
-    /// After a restart: records the acknowledged changes that the previous raftd had not committed.
+    /// After a restart: counts as lost the changes that the previous raftd had acknowledged but not
+    /// committed, so that the next fsync(2) of their files and of the directories above them fails.
     pub(in crate::mount) fn inherit_losses(&self) {
         let journal = self.proposer.journal();
         let count = journal.fail_speculative();
@@ -101,7 +103,8 @@ impl Mounts {
         self.ahead.losses.lock().unsynced.extend(affected);
     }
 
-    /// Whether `op` uses an inode in `lost`, or renames or links one that is `affected`.
+    /// Whether the pending `op` must fail too: it uses an inode whose changes are `lost`, or it
+    /// gives a new name to one that is `affected`, that is, has lost changes in or beneath it.
     fn depends_on_loss(
         &self,
         op: &Op,
@@ -167,6 +170,7 @@ impl Mounts {
         }
     }
 
+    /// The alarm text if acknowledged changes were lost since the alarm was last cleared.
     pub fn loss_alarm(&self) -> Option<String> {
         let count = self.proposer.journal().losses();
         (count > 0).then(|| format!("{count} acknowledged changes: lost: {LOSS_REMEDY}"))
@@ -195,6 +199,7 @@ impl Client {
         journal.set_losses(journal.losses() + 1);
     }
 
+    /// Makes the next fsync(2) of any file on this mount fail, to report a lost change.
     fn fail_next_fsync(&self) {
         if let Some(key) = self.key {
             self.mounts.proposer.journal().add_unreported(key);

@@ -112,7 +112,8 @@ impl Ahead {
         self.delegations.created(parent, name, attr);
     }
 
-    /// Counts a mutation in the backlog of a mount.  No result is predicted until it has left.
+    /// Notes that a mount has accepted a mutation that it cannot propose yet.  Until
+    /// `leaves_backlog`, no result is predicted, because a prediction would miss that mutation.
     pub(super) fn enters_backlog(&self) {
         self.delegations.enters_backlog();
     }
@@ -127,6 +128,7 @@ impl Ahead {
         self.delegations.recall_others(scope, until).await
     }
 
+    /// The write delegations of other nodes that would block `op`, and so must be recalled first.
     pub(super) fn conflicts(&self, op: &Op) -> Conflicts {
         Conflicts(self.delegations.conflicting(op))
     }

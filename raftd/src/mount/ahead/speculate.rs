@@ -91,6 +91,7 @@ impl Client {
         for other in others.filter(|other| !Arc::ptr_eq(other, self)) {
             for change in changes {
                 if let Change::Inode { .. } | Change::Owner { .. } | Change::Entry { .. } = change {
+                    // `false`: the other mount has not made the change itself.
                     other.queue_change(change, index, false);
                 }
             }

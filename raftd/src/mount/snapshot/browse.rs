@@ -45,6 +45,7 @@ pub(super) fn reads_top(op: &FsOp) -> bool {
     }
 }
 
+/// Whether the snapshot mount lists this snapshot in its top directory.
 fn is_shown(snapshot: &Snapshot) -> bool {
     !snapshot.is_dropped && snapshot.kind != SnapshotKind::Temporary
 }
@@ -147,6 +148,8 @@ impl Client {
         Ok(shown)
     }
 
+    /// The attributes of an inode of the snapshot mount.  The top directory has no record, so its
+    /// attributes are made up from the list of snapshots.
     fn getattr_shown(&self, ino: InodeNo) -> FsResult<Attr> {
         if ino != TOP {
             return Reader::new(self, ino).getattr();
@@ -184,7 +187,8 @@ impl Client {
         Ok(attr)
     }
 
-    /// Looks up a name in the top directory, and binds the slot of that snapshot.
+    /// Looks up a snapshot by its name in the top directory.  From then on its slot, the high bits
+    /// of its inode numbers, means this snapshot for this client.
     fn lookup_snapshot(&self, name: &[u8]) -> FsResult<Attr> {
         let v = self.mounts.store.meta().read();
         let found = snapshot::find(&v, name).map_err(read_error)?;
@@ -224,12 +228,14 @@ impl Client {
         Ok(FsRep::Dirents { entries, last })
     }
 
+    /// Lists a directory inside a snapshot.  The `..` of a snapshot's root is the top directory.
     fn readdir_shown(&self, dir: InodeNo, after: Cookie, size: u32, plus: bool) -> FsResult {
         let (mut entries, last) = Reader::new(self, dir).readdir(after, size, plus)?;
         for entry in &mut entries {
             if entry.name == b".." && self.is_snapshot_root(dir)? {
                 entry.ino = TOP;
             }
+            // Only an entry with attributes gives the kernel an inode that it can ask about.
             if entry.attr.is_some() {
                 self.known.lock().add(entry.ino);
             }

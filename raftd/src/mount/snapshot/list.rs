@@ -32,7 +32,8 @@ const PART_MAX: u64 = 128 << 10;
 /// The bytes of an entry without its name, data and extended attributes.
 const ENTRY_COST: usize = 128;
 
-/// Whether a page should have the data of this file.  A reader looks for the holes of a sparse one.
+/// Whether a page should include the data of this file: it is small and not sparse.  The holes of a
+/// sparse file are left to the reader to find.
 fn is_small_file(attr: &Attr) -> bool {
     attr.is_file() && attr.size <= PART_MAX.min(attr.blocks * 512)
 }
@@ -51,7 +52,8 @@ fn damaged_name(e: &MetaError, dir: InodeNo) -> Option<Vec<u8>> {
 }
 
 impl<S: Source> Reader<'_, S> {
-    /// The page of this directory that begins after the name `after`.
+    /// Lists the entries of this directory after the name `after`, as many as fit in a page, with
+    /// their attributes.  `with_data` adds the contents of small files.
     pub fn list(&self, after: &[u8], with_data: bool) -> Result<TreePage, FsError> {
         let mut page = self.with_tree(|tree| self.list_records(tree, after, with_data))?;
         let files = page.entries.iter_mut().filter_map(|e| e.file.as_mut().ok());
@@ -66,7 +68,9 @@ impl<S: Source> Reader<'_, S> {
         Ok(page)
     }
 
-    /// A page that lacks only the data in backing files.
+    /// Reads one page of the directory from the metadata alone; the caller adds data that is in
+    /// backing files.  An entry with a damaged record is listed with an error, so that an export
+    /// can go on.
     fn list_records(&self, tree: &Tree, after: &[u8], with_data: bool) -> OpResult<TreePage> {
         let mut page = TreePage::default();
         let mut damaged = Vec::new();

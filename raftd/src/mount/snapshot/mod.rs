@@ -106,6 +106,7 @@ impl Source for WithPause<'_> {
         self.0.meta()
     }
 
+    /// Reads the paused backing file directly, and any other file as the client would.
     fn read_verified(&self, ino: InodeNo, offset: u64, len: usize) -> io::Result<Option<Vec<u8>>> {
         if ino == self.1 {
             self.0.mounts.store.read_verified(ino, offset, len)
@@ -124,6 +125,8 @@ impl Source for Client {
         self.mounts.store.meta()
     }
 
+    /// Reads a backing file and verifies its checksums.  None if they do not match, or if the file
+    /// has queued changes; the caller then pauses the file and tries again.
     fn read_verified(&self, ino: InodeNo, offset: u64, len: usize) -> io::Result<Option<Vec<u8>>> {
         // The file may have been overwritten by an entry whose copy the metadata does not show yet.
         let is_recovered = *self.mounts.recovered.borrow();
@@ -140,7 +143,8 @@ impl Source for Client {
         }
     }
 
-    /// A slot keeps its meaning for a client until it asks for another snapshot with that slot.
+    /// The ID of the snapshot that `slot`, the high bits of an inode number, means for this client.
+    /// A slot keeps its meaning until the client asks for another snapshot with that slot.
     fn snapshot_id(&self, v: &View<'_>, slot: u16) -> OpResult<u64> {
         let mut slots = self.snapshot_slots.lock();
         match slots.get(&slot) {
@@ -153,7 +157,8 @@ impl Source for Client {
 }
 
 impl Client {
-    /// Whether `serve_snapshot` is to answer `op`.
+    /// Whether `op` goes to `serve_snapshot`: any request of a snapshot mount and, from dfsctl, the
+    /// backup requests and the reads of inodes in a snapshot.
     pub(super) fn is_for_snapshot(&self, op: &FsOp) -> bool {
         match op {
             _ if !self.is_dfsctl() => self.conf.snapshots.is_some(),
@@ -163,6 +168,8 @@ impl Client {
         }
     }
 
+    /// Serves a request for which `is_for_snapshot` holds.  Opening a snapshot and the backup
+    /// requests that change state block this thread; reads continue in a task if they have to wait.
     pub(super) fn serve_snapshot(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         // On the channel's thread, so that nothing is proposed after the client is detached.
         let reply = |result| self.reply(id, self.applied(), result);
@@ -221,7 +228,8 @@ impl Client {
         self.check_age()
     }
 
-    /// Runs `work` only while there is a quorum.  Its loss is no error.
+    /// Awaits `work`, but abandons it and succeeds as soon as there is no quorum, because snapshots
+    /// stay readable without one.
     async fn while_quorum(&self, work: impl Future<Output = FsResult<()>>) -> FsResult<()> {
         let mut quorum = self.mounts.quorum.clone();
         tokio::select! {

@@ -35,18 +35,22 @@ use std::sync::Arc;
 /// A hold records at most this many bytes of a path.
 const HOLD_PATH_MAX: usize = 4096;
 
+/// Cuts the destination of a restore to the length that a snapshot's hold may record.
 fn bounded(mut path: TreePath) -> TreePath {
     path.0.truncate(HOLD_PATH_MAX);
     path
 }
 
 impl Client {
+    /// Finds or takes a snapshot for a dfsctl, and pins it, so that it is not dropped while the
+    /// connection lasts.  Without a quorum, an existing snapshot is opened without a pin.
     pub(super) async fn open_snapshot(
         &self,
         id: ReqId,
         which: OpenSnapshot,
         deadline: Instant,
     ) -> FsResult {
+        // `true`: finding a snapshot by name needs a read barrier.
         self.wait_readable(id, true, deadline).await?;
         let snapshot = match which {
             OpenSnapshot::Existing(name) => {
@@ -80,7 +84,8 @@ impl Client {
         })))
     }
 
-    /// Commits a request of a backup command, unless it only reads.
+    /// Commits a request that begins or ends a restore, or records the origin of an import.  Any
+    /// other request is `Invalid` here.
     pub(super) async fn commit_backup_op(&self, op: BackupOp, deadline: Instant) -> FsResult {
         let op = match op {
             BackupOp::BeginRestore { source, to } => Op::BeginRestore {
@@ -130,7 +135,8 @@ impl Client {
         self.find_snapshot(&name)
     }
 
-    /// Commits an operation that pins a snapshot.  It may do so even after a timeout.
+    /// Commits an operation that pins a snapshot.  It may take effect even after a timeout, so
+    /// `has_pins` is set first, which has the pin removed when the client goes.
     async fn commit_pin(&self, op: Op, deadline: Instant) -> FsResult<()> {
         self.has_pins.store(true, Ordering::Relaxed);
         let limit = deadline.saturating_duration_since(Instant::now());

@@ -155,6 +155,8 @@ impl<'s, S: Source> Reader<'s, S> {
         })
     }
 
+    /// Who now has the unchanged backing file that this inode has in its snapshot; None if a
+    /// restore must copy the data.  `Invalid` for an inode of the live tree.
     pub fn data_owner(&self) -> Result<Option<DataOwner>, FsError> {
         let v = self.source.meta().read();
         let id = self.id(&v).map_err(read_error)?.ok_or(FsError::Invalid)?;
@@ -249,7 +251,9 @@ impl<'s, S: Source> Reader<'s, S> {
         Ok(bytes)
     }
 
-    /// Like `read_extent`, but omits final zeros that are not stored.
+    /// Reads and verifies up to `len` bytes of an extent after its first `skip`, without the final
+    /// zeros that are not stored.  `Unverified` if they are corrupt, or apply has moved them
+    /// meanwhile.
     fn read_stored(&self, extent: u64, skip: u64, len: u64) -> Result<Vec<u8>, ReadError> {
         let locate = || self.with_tree(|tree| tree.locate(self.ino, extent));
         let digest = || self.source.meta().read().digest();

@@ -170,6 +170,7 @@ impl Delegations {
         self.backlogged.fetch_add(1, Ordering::SeqCst);
     }
 
+    /// Ends what `enters_backlog` has counted: the mutation is proposed, or has failed.
     pub fn leaves_backlog(&self) {
         self.backlogged.fetch_sub(1, Ordering::SeqCst);
     }
@@ -274,9 +275,9 @@ impl Delegations {
             && !self.stopping.load(Ordering::SeqCst)
     }
 
-    /// Called for each applied entry, in log order.  Tracks the grants and ends of delegations.
-    /// Recalls those that have blocked an operation of this node.  Notes another blocked session in
-    /// `refused`, so that this node asks for no delegation until that session has had its turn.
+    /// Called for each applied entry, in log order.  Tracks the grants and ends of delegations, and
+    /// recalls those that have blocked an operation of this node.  While another session is blocked
+    /// (`refused`), this node asks for no delegation, so that the other is not starved.
     pub fn applied(&self, applied: &Applied) {
         let own = self.proposer.session();
         for change in &applied.changes {
@@ -353,6 +354,7 @@ impl Delegations {
         } else {
             return;
         };
+        // The stop goes on after a timeout.
         let _ = self.proposer.flush(Instant::now() + limit).await;
     }
 

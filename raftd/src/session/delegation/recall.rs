@@ -67,6 +67,8 @@ pub(super) struct Recalls {
 struct Awaited<'a>(&'a Recalls, (Instant, NodeId));
 
 impl Recalls {
+    /// Lists `holder` as a node whose delegation is being recalled, until the result is dropped.
+    /// This waits for nothing: the list only explains slow requests.
     fn await_holder(&self, holder: NodeId) -> Awaited<'_> {
         let wait = (Instant::now(), holder);
         self.awaited.lock().push(wait);
@@ -311,6 +313,7 @@ impl Delegations {
         while self.is_still_held(delegation) {
             let deadline = Instant::now() + RECALL_TIMEOUT;
             let recall = self.recall(node, delegation, RecallKind::Return, deadline);
+            // Whatever the result, the loop checks whether the delegation has ended.
             let _ = recall.await;
             sleep(RETRY).await;
         }

@@ -27,6 +27,7 @@ pub struct DrainRequests {
 }
 
 impl DrainRequests {
+    /// Wakes all callers that wait for this drain, except those that have given up.
     pub fn complete(self) {
         for waiter in self.waiters {
             let _ = waiter.send(());
@@ -41,7 +42,8 @@ pub struct Drains {
 }
 
 impl Drains {
-    /// Waits for a drain that begins after this call.
+    /// Waits until every change that this node has accepted before this call has its final result.
+    /// With `mappings`, the kernels first write back their dirty mapped pages.
     pub async fn wait(&self, mappings: bool) {
         let (waiter, drained) = oneshot::channel();
         {

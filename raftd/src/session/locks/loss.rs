@@ -39,21 +39,26 @@ use std::sync::Arc;
 type Held = (InodeNo, u64, u64);
 
 impl LockTable {
+    /// The files on which this session has lost locks, and whose loss the log has yet to see
+    /// confirmed.
     pub(super) fn all_resets(&self) -> BTreeSet<InodeNo> {
         self.lost.iter().chain(&self.resets).copied().collect()
     }
 
+    /// Whether this session has lost locks on `ino`, and the log has yet to see that confirmed.
     pub(super) fn is_resetting(&self, ino: InodeNo) -> bool {
         self.lost.contains(&ino) || self.resets.contains(&ino)
     }
 }
 
 impl Locks {
-    /// Whether a reset is about to release this session's locks on `ino`.
+    /// Whether this session has lost locks on `ino`, and the confirmation is still to be applied.
+    /// That will release all its locks on the file, even new ones.
     pub fn is_resetting(&self, ino: InodeNo) -> bool {
         self.table.lock().is_resetting(ino)
     }
 
+    /// The inode, client and owner of each lock that `session` holds, without waiting requests.
     fn held(&self, session: SessionId) -> BTreeSet<Held> {
         let held = self.of_session(session).into_iter().filter(|it| it.2);
         held.map(|(ino, it, _)| (ino, it.owner.mount, it.owner.id))
@@ -92,7 +97,8 @@ impl Locks {
         }
     }
 
-    /// Handles the losses that the previous raftd has not confirmed.
+    /// Reports again, and then confirms, the lost locks that the previous raftd has left
+    /// unconfirmed.
     pub(super) fn inherit_losses(self: &Arc<Self>, session: SessionId) {
         let files = lock::lost_files(&self.store.meta().read(), session);
         let files = files.unwrap_or_else(|e| self.store.exit_on_error(e, "store"));
@@ -104,7 +110,7 @@ impl Locks {
     }
 
     /// Fails the pending lock requests for `files`, and tells the clients that the locks in `held`
-    /// are lost.
+    /// are lost.  Then starts to confirm the loss to the log.
     pub(super) fn report_loss(self: &Arc<Self>, files: BTreeSet<InodeNo>, held: Vec<Held>) {
         let (dropped, mounts) = {
             let mut table = self.table.lock();
@@ -139,7 +145,9 @@ impl Locks {
         self.reset();
     }
 
-    /// Confirms the reported losses, unless a command that has lost its lock may still be running.
+    /// Confirms the reported losses of locks to the log, which lets apply accept this session's
+    /// changes again.  It first waits for all accepted changes, and does nothing while a command
+    /// that has lost its lock may still be running.
     pub(super) fn reset(self: &Arc<Self>) {
         let mut table = self.table.lock();
         if !table.ending.is_empty() || table.lost.is_empty() {
@@ -149,6 +157,7 @@ impl Locks {
         table.resets.extend(&files);
         let locks = self.clone();
         spawn(async move {
+            // `true`: dirty mapped pages count as accepted changes too.
             locks.drains.wait(true).await;
             for ino in files {
                 let reset = locks.clone();
