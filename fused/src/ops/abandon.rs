@@ -38,7 +38,9 @@ impl Outcome for Statfs {}
 impl Outcome for Option<LockInfo> {}
 
 impl Outcome for AttrOut {
-    /// The attributes are on record as known to the kernel, which may have any older permissions.
+    /// fused has recorded these attributes as sent, but the kernel never got them and may have any
+    /// older permissions.  So it is assumed to allow everything, and its attributes are
+    /// invalidated.
     fn discard(self, ops: &Ops) {
         if let Some(cache) = lock(&ops.state).inodes.kernel_cache(self.attr.ino) {
             let mode = 0o777;
@@ -57,6 +59,7 @@ impl Outcome for (AttrOut, Option<Time>) {
 }
 
 impl Outcome for EntryOut {
+    /// Takes back the lookup that was counted for this reply, which the kernel never got.
     fn discard(self, ops: &Ops) {
         ops.invalidate_inode(self.attr.ino, None);
         ops.forget(self.attr.ino, 1);
@@ -64,7 +67,8 @@ impl Outcome for EntryOut {
 }
 
 impl Outcome for OpenOut {
-    /// The kernel's pages are on record as dropped, unless it was to keep them.
+    /// Closes the handle, which the kernel never got.  Unless the reply had `keep_cache`, it would
+    /// have made the kernel drop its pages, so those are invalidated instead.
     fn discard(self, ops: &Ops) {
         let ino = lock(&ops.state).handles.get(self.fh).map(|h| h.ino);
         if let Some(ino) = ino.filter(|_| !self.keep_cache) {
@@ -82,6 +86,7 @@ impl Outcome for (EntryOut, OpenOut) {
 }
 
 impl Outcome for ReaddirOut {
+    /// Takes back the lookup that was counted for each entry with attributes.
     fn discard(self, ops: &Ops) {
         for listed in self.entries.iter().filter(|e| e.dirent.attr.is_some()) {
             ops.forget(listed.dirent.ino, 1);
@@ -112,6 +117,8 @@ impl Changed {
         self
     }
 
+    /// Invalidates the changed names, their directories and the changed inode, since the kernel was
+    /// told that the mutation failed.
     fn invalidate(self, ops: &Ops) {
         for (parent, name) in self.names {
             ops.invalidate_name(parent, &name, None);
@@ -124,11 +131,14 @@ impl Changed {
 }
 
 impl Ops {
-    /// Makes a request interruptible that changes nothing.
+    /// Wraps the `reply` to a request that changes nothing, so that a signal can end the request.
     pub fn interruptible<T: Outcome>(self: &Arc<Self>, call: Call, reply: Reply<T>) -> Reply<T> {
         self.interruptible_as(call, CallKind::Read, Changed::default(), reply)
     }
 
+    /// Wraps `reply` so that a signal can end the request, by the rules for `kind`.  If the
+    /// operation succeeds after that, what it has `changed` is invalidated and its result is
+    /// released.
     pub fn interruptible_as<T: Outcome>(
         self: &Arc<Self>,
         call: Call,
@@ -144,6 +154,8 @@ impl Ops {
         })
     }
 
+    /// Wraps the `reply` to an OPENDIR so that a signal can end the request.  A handle that is
+    /// opened after that is closed again, since the kernel never gets it.
     pub fn interruptible_opendir(
         self: &Arc<Self>,
         call: Call,

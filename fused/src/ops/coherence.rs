@@ -101,8 +101,9 @@ impl State {
         AttrOut { attr, ttl }
     }
 
-    /// Records for how long a lease keeps the permissions of `ino` current.  Call it before the
-    /// `attr_out` of that response, after which older attributes get no TTL.
+    /// Records until when raftd's lease guarantees the permissions of `ino`, as stated in a
+    /// response.  Call it before the `attr_out` of that response, after which older attributes get
+    /// no TTL.
     pub(super) fn note_grant(&mut self, ino: InodeNo, as_of: AsOf) {
         if let Some(inode) = self.inodes.get(ino) {
             inode.ttl = inode.ttl.max(Ttl::until(as_of.cache.access));
@@ -180,6 +181,7 @@ impl State {
     /// Keeps the attributes of a directory as of log `index`, for the next GETATTR.
     pub(super) fn cache_dir_attr(&mut self, attr: Attr, index: u64) {
         match self.cache_mode {
+            // Nothing is sent: `attr_out` is called because it fills fused's cache.
             CacheMode::Fused => drop(self.attr_out(attr, index)),
             CacheMode::Kernel if self.changes.inode_changed_since(attr.ino, index) => (),
             CacheMode::Kernel => self.inodes.cache_unsent(&attr, index),

@@ -50,6 +50,8 @@ pub(super) type IsMember<'a> = &'a dyn Fn(u32) -> Option<bool>;
 pub(super) type RecentCreds = HashMap<u32, (Cred, Instant)>;
 
 impl Ops {
+    /// Whether idmapped mounts can be allowed.  Linux then omits the caller's IDs from requests, so
+    /// /proc must show every thread.
     pub fn allows_idmap(&self) -> bool {
         self.processes.as_ref().is_some_and(|all| all.shows_all())
     }
@@ -86,7 +88,8 @@ impl Ops {
         }
     }
 
-    /// The IDs of a writing thread.  When space is low, they decide whether it gets the reserve.
+    /// The IDs of thread `pid` for a WRITE.  When space is low they decide whether it may use the
+    /// reserved space, so they are read afresh; otherwise cached ones are good enough.
     pub fn writer_cred(&self, pid: u32) -> Cred {
         let is_low = lock(&self.state).data.is_low_on_space();
         if is_low {
@@ -110,9 +113,10 @@ impl Ops {
         )
     }
 
-    /// Calls `then` with the result of `check`, which may ask for the caller's membership in groups.
-    /// On Linux `on_linux` answers that.  On OpenBSD, if it asks, it is repeated once they are known,
-    /// which may take up to `patience` (process_table.rs).
+    /// Runs a permission `check` that may ask whether the caller is in a group, and passes its
+    /// result to `then`.  On Linux `on_linux` answers such questions at once.  On OpenBSD, a check
+    /// that asks about a supplementary group is run again once the groups are known, which may take
+    /// up to `patience` (process_table.rs).
     pub(super) fn check_by_groups<T>(
         &self,
         caller: Caller,
@@ -207,6 +211,7 @@ impl Ops {
         Some(numbers.as_chunks().0.iter().any(has_id))
     }
 
+    /// The contents of `/proc/<pid>/<name>`, or None if that cannot be read.
     fn read_proc(&self, pid: u32, name: &str) -> Option<String> {
         let all = self.processes.as_ref()?;
         let path = format!("{pid}/{name}");

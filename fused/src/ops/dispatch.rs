@@ -43,6 +43,7 @@ pub(super) fn start(ops: &Arc<Ops>, mut reader: Reader, asker: impl Send + 'stat
     });
 }
 
+/// Passes one message from raftd to its handler, after the ledger has recorded it for a reconnect.
 fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
     let fd = imsg.fd.take();
     ops.control.ledger().note_received(&imsg.msg);
@@ -235,6 +236,7 @@ impl Ops {
         }
     }
 
+    /// Handles raftd's report that the node has gained or lost its quorum.
     pub fn on_quorum(&self, quorum: bool) {
         lock(&self.state).quorum = quorum;
         self.end_lease_waits();

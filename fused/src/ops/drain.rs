@@ -49,6 +49,9 @@ const NEAR_LIMIT: usize = MAX_BACKGROUND as usize / 4;
 const FULL_ROUNDS_MAX: u32 = 1024;
 
 impl Ops {
+    /// Handles raftd's Drain: answers Drained once every change accepted so far has its final
+    /// result.  With `mappings`, the kernel is first made to write back its dirty pages, and the
+    /// lost locks known so far then count as drained.
     pub(super) fn on_drain(&self, number: u64, mappings: bool) {
         if !mappings {
             return self
@@ -73,7 +76,8 @@ impl Ops {
         self.after_write_back(Box::new(settle));
     }
 
-    /// Calls `then` once the queued invalidations are done, however long that takes.
+    /// Calls `then` once the queued invalidations, which make the kernel write back dirty pages,
+    /// are done.  A timeout only starts the wait again.
     fn after_write_back(&self, then: Wake) {
         let ticket = Ticket::until(self.deadline());
         self.after_all_invalidated(ticket, |ops, done| match done {
@@ -82,8 +86,9 @@ impl Ops {
         });
     }
 
-    /// Like `after_changes`, and again while the kernel sends changes that it has held: up to `until`,
-    /// and beyond that for up to `rounds` in which Linux is near its limit.
+    /// Like `after_changes`, but repeats the wait while the kernel keeps sending changes that it
+    /// had held back.  It stops at the time `until`, except for up to `rounds` further waits while
+    /// so many changes are in flight that Linux may be holding back more.
     fn settle(&self, until: Instant, rounds: u32, then: Wake) {
         let check = move |ops: &Ops, _| {
             let changes = match ops.cache_mode() {
@@ -108,6 +113,8 @@ impl Ops {
         });
     }
 
+    /// Calls `then` once the kernel's current requests for changes have completed, and raftd has
+    /// then responded to all outstanding mutations, including those that have timed out.
     fn after_changes(&self, then: impl FnOnce(&Ops) + Send + 'static) {
         self.after_calls(self.calls.changes(), |ops| {
             let state = lock(&ops.state);

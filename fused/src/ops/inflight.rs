@@ -104,6 +104,7 @@ impl Inflight {
         self.late.values().any(FsOp::is_mutation)
     }
 
+    /// The mutations that have timed out, and to which raftd has not responded yet.
     pub fn late_mutations(&self) -> BTreeSet<ReqId> {
         let mutations = self.late.iter().filter(|(_, op)| op.is_mutation());
         mutations.map(|(id, _)| *id).collect()
@@ -128,6 +129,7 @@ impl Inflight {
             .count()
     }
 
+    /// Stores `then` until raftd has responded to all `requests`; `responded` then returns it.
     pub fn add_waiter(&mut self, requests: BTreeSet<ReqId>, then: Wake) {
         self.waiters.push((requests, then));
     }
@@ -139,6 +141,8 @@ impl Inflight {
         ready.map(|(_, then)| then).collect()
     }
 
+    /// Takes the operation of request `id` if that has timed out, so that the caller can clean up
+    /// after its late response.
     pub fn take_late(&mut self, id: ReqId) -> Option<FsOp> {
         self.late.remove(&id)
     }

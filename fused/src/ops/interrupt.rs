@@ -82,7 +82,8 @@ impl CallKind {
         }
     }
 
-    /// The age at which `signal` ends a request of this kind, if it does.
+    /// How long a request of this kind may have lasted before `signal` ends it.  None if that
+    /// signal never does.
     fn age_max(self, signal: PendingSignal) -> Option<Duration> {
         match (self, signal) {
             (_, PendingSignal::Fatal) => Some(GRACE),
@@ -112,10 +113,14 @@ impl OpenCall {
         matches!(self.kind, CallKind::Mutation | CallKind::Create)
     }
 
+    /// Whether this is a change that may still be applied, although a signal has made fused fail
+    /// its request.
     fn is_abandoned_change(&self) -> bool {
         self.fail.is_none() && self.is_change()
     }
 
+    /// Whether the "interrupts" thread has work for this request: looking up the signals of its
+    /// thread, or ending it at its deadline.
     fn is_watched(&self) -> bool {
         // The cancellation of a lock wait is repeated until it has taken effect.
         let is_open = self.fail.is_some() || self.kind == CallKind::LockWait;
@@ -151,12 +156,15 @@ impl Calls {
         calls.map(|(id, _)| *id).collect()
     }
 
+    /// Wakes the thread that examines interrupted requests, unless it is awake already.
     fn watch(&self, table: &mut CallTable) {
         if !std::mem::replace(&mut table.is_watching, true) {
             self.wake.notify_one();
         }
     }
 
+    /// Fails the kernel's request `id` now, unless it has been answered.  Its operation goes on,
+    /// and abandon.rs cleans up after it.
     fn abandon(&self, id: u64) {
         let mut table = lock(&self.table);
         let call = table.calls.get_mut(&id);
@@ -181,6 +189,7 @@ impl<R> Tracked<R> {
         lock(&self.reply).take()
     }
 
+    /// Whether the kernel has already been sent an error for this request, as after a signal.
     pub fn is_abandoned(&self) -> bool {
         lock(&self.reply).is_none()
     }
@@ -188,11 +197,14 @@ impl<R> Tracked<R> {
 
 impl<R> Drop for Tracked<R> {
     fn drop(&mut self) {
+        // The entry owns a callback, which is dropped only after the table is unlocked.
         let call = lock(&self.calls.table).calls.remove(&self.id);
         drop(call);
     }
 }
 
+/// Starts the thread that examines interrupted requests every `TICK`, and ends those that are due.
+/// It sleeps while there are none.
 pub fn start(ops: &Arc<Ops>) {
     let ops = ops.clone();
     spawn("interrupts", move || loop {
@@ -209,7 +221,8 @@ pub fn start(ops: &Arc<Ops>) {
 }
 
 impl Ops {
-    /// Makes a request interruptible.
+    /// Registers a request so that a signal can end it with an error.  The caller gets `reply` back
+    /// from the returned `Tracked`, unless that has happened.
     pub(super) fn track<T: 'static>(
         &self,
         call: Call,
@@ -229,6 +242,8 @@ impl Ops {
         })
     }
 
+    /// Like `track`, for any type of reply; `fail` sends an error through it.  The operation and
+    /// the signal share the reply, and whichever takes it first answers the kernel.
     fn track_with<R: Send + 'static>(
         &self,
         Call { id, pid }: Call,
@@ -244,6 +259,7 @@ impl Ops {
                 fail(reply, e);
             }
         };
+        // A killed process sends FLUSH without an INTERRUPT, so its signals are looked up anyway.
         let must_examine = kind == CallKind::Close && self.processes.is_some();
         let began = Instant::now();
         let call = OpenCall {
@@ -315,6 +331,8 @@ impl Ops {
         self.poll_calls(ids, FIRST_PAUSE, Box::new(then));
     }
 
+    /// Calls `then` once none of the requests `ids` is in progress.  Until then it checks again
+    /// after `pause`, which doubles up to `TICK`.
     fn poll_calls(&self, mut ids: Vec<u64>, pause: Duration, then: Wake) {
         let table = lock(&self.calls.table);
         ids.retain(|id| table.calls.contains_key(id));
@@ -327,7 +345,9 @@ impl Ops {
         self.defer_reply(&mut lock(&self.state), ticket, again);
     }
 
-    /// Gives a deadline to the interrupted requests that have outlasted `GRACE`.
+    /// Looks up the pending signal of each request that is due for examination, and sets the
+    /// deadline at which that signal ends it.  With `wait yes` only a fatal signal counts, so a
+    /// request without one is examined again later.
     fn examine_calls(&self) {
         let now = Instant::now();
         let mut threads = Vec::new();

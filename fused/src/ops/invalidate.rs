@@ -63,7 +63,8 @@ impl Ops {
         }
     }
 
-    /// Makes the gates wait for the invalidation of `ino`, whose permissions may have changed.
+    /// Invalidates the kernel's attributes of `ino`, whose permissions may have changed.  Until
+    /// that is done, path walks wait at the GETATTR of each closed gate (names/linux/gate.rs).
     fn hold_gates_for(&self, state: &mut State, ino: InodeNo) {
         if self.close_attrs(state, ino) {
             state.add_stale_file(ino);

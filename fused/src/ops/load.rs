@@ -74,6 +74,8 @@ impl Ops {
         }
     }
 
+    /// The process to which `thread` belongs, from a cache that is refreshed after `RECENT`.  On
+    /// OpenBSD another thread looks it up, and an unnamed placeholder stands in until then.
     fn recent_process(&self, thread: u32, uid: u32) -> Option<Process> {
         if self.cache_mode() == CacheMode::Fused {
             let known = self.process_table.process(thread, uid);
@@ -87,7 +89,8 @@ impl Ops {
     }
 }
 
-/// Replaces each thread in `report` by its process.  raftd adds up the rows that are then equal.
+/// Replaces the placeholders in `report`, for threads whose process was unknown when they were
+/// counted, by their processes.  raftd adds up the rows that are then equal.
 fn name_threads(report: &mut Report, table: &ProcessTable) {
     for row in &mut report.rows {
         if let Subject::Process(Requester { process, .. }) = &mut row.subject {

@@ -130,6 +130,7 @@ struct AsOf {
 }
 
 impl Response<'_> {
+    /// The log index at which this response is valid, and how long it may be cached.
     fn as_of(&self) -> AsOf {
         let index = self.index;
         let mut cache = self.cache;

@@ -76,7 +76,8 @@ pub(super) struct ProcessTable {
 }
 
 impl ProcessTable {
-    /// The process that `thread` of user `uid` last had, if any.  Has it looked up if that is due.
+    /// The last known process of `thread`, which belongs to user `uid`.  If that is missing or
+    /// older than `RECENT`, this also queues a lookup, but does not wait for it.
     pub(super) fn process(&self, thread: u32, uid: u32) -> Option<Process> {
         let mut table = lock(&self.table);
         let known = table.known.get(&thread).copied();
@@ -175,6 +176,8 @@ impl Ops {
         self.process_table.has_work.notify_one();
     }
 
+    /// Looks up the supplementary groups that `query` asks for, and resumes its deferred reply.
+    /// The groups stay unset if they cannot be found.
     fn answer_query(&self, query: GroupQuery, proc: Option<&Processes>) {
         let Caller { cred, pid } = query.caller;
         let groups = match proc {

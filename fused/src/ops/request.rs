@@ -33,6 +33,7 @@ pub(super) fn unexpected_response() -> ! {
     fatalx!("raftd: response does not match its request: exiting")
 }
 
+/// The attributes in a response that must have some.  Exits if it is of another type.
 pub(super) fn attr_of(rep: FsRep) -> Attr {
     match rep {
         FsRep::Attr(attr) | FsRep::Entry { attr, .. } | FsRep::Opened { attr, .. } => attr,
@@ -47,8 +48,10 @@ impl State {
         self.quorum || mount.wait
     }
 
-    /// The error for a mutation that is not sent, because the mount is read-only or does not wait
-    /// for the lost quorum, or because it would be held for raftd in vain, or with too many others.
+    /// The error with which fused itself refuses `op`, if it is a mutation that must not be sent.
+    /// That is `ReadOnly` on a read-only mount, or without a quorum unless the mount waits for one.
+    /// It is `Io` if the node is in no cluster, or too many requests are already waiting for raftd
+    /// to return.
     pub(super) fn local_refusal(&self, mount: &Mount, op: &FsOp) -> Option<FsError> {
         if !op.is_mutation() {
             None
@@ -63,6 +66,7 @@ impl State {
 }
 
 impl Ops {
+    /// The time at which a request that begins now times out.
     pub(super) fn deadline(&self) -> Instant {
         Instant::now() + self.mount.timeout
     }
@@ -80,6 +84,8 @@ impl Ops {
         self.request_until(self.deadline(), cred, op, then);
     }
 
+    /// Sends `op` to raftd without blocking.  `then` is called once: with the response, with a
+    /// timeout at `end`, or at once if fused itself refuses the operation.
     pub(super) fn request_until(&self, end: Instant, cred: Cred, op: FsOp, then: impl OnResponse) {
         let mut state = lock(&self.state);
         if let Some(e) = state.local_refusal(&self.mount, &op) {

@@ -68,7 +68,8 @@ pub fn overriding_capabilities(file: Access, wanted: u32) -> u64 {
 pub const CAP_CHOWN: u64 = 1 << 0;
 pub const CAP_FOWNER: u64 = 1 << 3;
 
-/// The capabilities, all of which Linux requires for `set` of a caller that is not the owner.
+/// The Linux capabilities that a caller needs to make the changes in `set` to a file that it does
+/// not own.  It needs all of them.
 pub fn capabilities_for(set: &SetAttr) -> u64 {
     let is_given = |time| matches!(time, Some(SetTime::At(_)));
     let mut needed = 0;
@@ -88,7 +89,8 @@ const GROUP: u16 = 0x08;
 const HEADER_LEN: usize = 4;
 const ENTRY_LEN: usize = 8;
 
-/// The tag, permissions and ID of each entry.
+/// Parses an ACL as it is stored in its extended attribute.  Yields the tag, the permission bits
+/// and the user or group ID of each entry.
 fn entries(acl: &[u8]) -> impl Iterator<Item = (u16, u32, u32)> + '_ {
     let body = acl.get(HEADER_LEN..).unwrap_or_default();
     body.chunks_exact(ENTRY_LEN).filter_map(|entry| {
@@ -100,8 +102,8 @@ fn entries(acl: &[u8]) -> impl Iterator<Item = (u16, u32, u32)> + '_ {
 }
 
 /// Whether user `uid` has the permission bits `wanted` for a file with `attr` and the access ACL
-/// `acl`, which may be empty.  If `is_member` does not know about a group, the user must have them
-/// either way.
+/// `acl`, which may be empty.  Where `is_member` returns None for a group, access is granted only
+/// if it would be granted both to a member and to a non-member.
 pub fn is_permitted(
     attr: Access,
     acl: &[u8],

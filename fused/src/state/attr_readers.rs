@@ -53,6 +53,7 @@ impl Sent {
         Sent { version, pid }
     }
 
+    /// Whether thread `pid` is known to be the only one that was sent this version.
     fn is_only_to(&self, pid: u32) -> bool {
         self.pid == pid && pid != ANY_THREAD
     }
@@ -69,14 +70,17 @@ pub struct AttrReaders {
 }
 
 impl AttrReaders {
-    /// Whether Linux's attributes must be invalidated before thread `pid` is shown `attr`.
+    /// Whether Linux's attributes must be invalidated before thread `pid` is shown `attr`.  That is
+    /// so if another thread was sent a different version with a TTL, which Linux may still cache.
     pub fn must_invalidate(&self, pid: u32, attr: &Attr) -> bool {
         let version = Sent::new(pid, attr).version;
         self.with_ttl
             .is_some_and(|old| old.version != version && !old.is_only_to(pid))
     }
 
-    /// Records that thread `pid` is sent `attr` with a TTL.  It has processed its earlier replies.
+    /// Records that thread `pid` is sent `attr` with a TTL.  The older record is replaced only if
+    /// it is of the same thread, which has processed its earlier replies.  Otherwise Linux may
+    /// still use the older version, so that stays on record, now for several threads.
     pub fn note_ttl(&mut self, pid: u32, attr: &Attr) {
         match &mut self.with_ttl {
             Some(old) if !old.is_only_to(pid) => old.pid = ANY_THREAD,
@@ -116,7 +120,8 @@ impl AttrReaders {
         }
     }
 
-    /// Counts a reply with attributes, and returns whether it gets a zero TTL.
+    /// Whether the next reply with attributes must have a zero TTL.  Each call uses up one of the
+    /// replies that `note_getattr` or `suspend_ttl` has ordered to be sent that way.
     pub fn take_zero_ttl(&mut self, now: Instant) -> bool {
         self.zero_ttl = match self.zero_ttl {
             Some((left, until)) if left > 0 && now < until => Some((left - 1, until)),

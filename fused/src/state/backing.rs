@@ -141,7 +141,8 @@ impl Backing {
         }
     }
 
-    /// Like `invalidate`, for a write of only these bytes.
+    /// Marks the cached checksums as stale after a write of the range `bytes`.  Those of the
+    /// written blocks are replaced by `BAD`, so that the old data no longer verifies.
     pub fn invalidate_range(&self, bytes: Range<u64>) {
         let mut known = lock(&self.checksums);
         self.changes.fetch_add(1, Ordering::Relaxed);
@@ -161,11 +162,15 @@ impl Backing {
         }
     }
 
+    /// The number of invalidations so far.  Read it before fetching checksums, and pass it to
+    /// `cache_checksums`.
     pub fn changes(&self) -> u64 {
         self.changes.load(Ordering::Relaxed)
     }
 
-    /// Caches `window`, unless the file was invalidated since `changes` was read, before the fetch.
+    /// Caches the checksums of window number `window`.  `changes` is what `changes()` returned
+    /// before they were fetched: if the file was invalidated since, they may be stale and are
+    /// dropped.
     pub fn cache_checksums(&self, window: u64, checksums: Checksums, changes: u64) {
         let mut known = lock(&self.checksums);
         if changes != self.changes() {

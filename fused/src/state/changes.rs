@@ -68,6 +68,8 @@ impl RecentChanges {
         };
     }
 
+    /// The log index of the last recorded change of `name` in `parent`, or with the empty name of
+    /// the inode `parent` itself.  A change of everything (`record_all`) counts too.
     fn index_of(&self, parent: InodeNo, name: &[u8]) -> u64 {
         let change = self.latest.get(&(parent, name.to_vec()));
         change.map_or(0, |c| c.index).max(self.all_index)

@@ -55,6 +55,8 @@ impl Unapplied {
         Unapplied(Fact::Unapplied { ino, fh }.save())
     }
 
+    /// Whether any write or SETATTR of this mount is acknowledged to the kernel and not applied
+    /// yet.
     pub fn exists() -> bool {
         UNAPPLIED.load(Ordering::SeqCst) > 0
     }
@@ -75,7 +77,8 @@ pub struct Report {
 }
 
 impl From<FsError> for Report {
-    /// For an error that no handle has given up.
+    /// Wraps an error without saving it for a successor, as for one that stays stored in its
+    /// handle.
     fn from(error: FsError) -> Report {
         let _saved = Saved::default();
         Report { error, _saved }
@@ -127,6 +130,8 @@ impl Handle {
         }
     }
 
+    /// Updates this handle in the saved state, for a successor.  Does nothing until `publish` has
+    /// been called, since the kernel does not have the handle before then.
     fn save(&mut self, fh: Fh) {
         let Some(opener) = self.opener else {
             return;
@@ -153,6 +158,7 @@ impl Handle {
         .save();
     }
 
+    /// Stores a write error to be reported later.  An earlier error that is still unreported wins.
     fn fail(&mut self, fh: Fh, error: FsError) {
         self.error.get_or_insert(error);
         self.save(fh);
@@ -168,6 +174,7 @@ pub struct Handles {
 }
 
 impl Handles {
+    /// Stores `handle` under a new number, which no earlier fused of this mount has used.
     pub fn open(&mut self, handle: Handle) -> Fh {
         self.last += 1;
         let fh = Fh(saved::first_unique() + self.last);
@@ -189,6 +196,8 @@ impl Handles {
         }
     }
 
+    /// Records that process `pid` has opened `fh` for reading and writing, and so may have a
+    /// writable mapping of the file.
     pub fn set_mapper(&mut self, fh: Fh, pid: u32) {
         if let Some(handle) = self.table.get_mut(&fh) {
             handle.mapper = Some((pid, Fact::HandleMapper { fh, pid }.save()));
@@ -211,6 +220,7 @@ impl Handles {
         self.get(fh)?.user.as_ref().map(|(uid, _)| *uid)
     }
 
+    /// The handle that was opened by the kernel's request with the ID `opener`.
     pub fn opened_by(&self, opener: u64) -> Option<Fh> {
         let mut handles = self.table.iter();
         handles.find_map(|(fh, handle)| (handle.opener == Some(opener)).then_some(*fh))
@@ -280,6 +290,7 @@ impl Handles {
     }
 
     /// The unreported error of an earlier write on `fh`, or EIO if its file lock has expired.
+    /// Unlike `take_error`, this leaves the error in the handle.
     pub fn error(&self, fh: Fh) -> Option<FsError> {
         let handle = self.table.get(&fh)?;
         handle.lost_lock.then_some(FsError::Io).or(handle.error)
@@ -325,7 +336,8 @@ impl Handles {
         error
     }
 
-    /// Stores `rollback` if the failed WRITE was direct: Linux undoes no other.
+    /// Remembers that Linux may try to undo a failed WRITE on `fh` by truncating the file.  Does
+    /// nothing unless the WRITE was direct I/O, because Linux undoes no other.
     pub fn expect_rollback(&mut self, fh: Fh, rollback: Rollback, is_o_direct: bool) {
         if let Some(handle) = self.table.get_mut(&fh).filter(|h| h.direct || is_o_direct) {
             handle.rollback = Some(rollback);
@@ -342,6 +354,7 @@ impl Handles {
         (fits && rollback.pid == pid).then_some(rollback)
     }
 
+    /// Marks `fh` as having lost a file lock, so that all I/O through it fails until it is closed.
     pub fn set_lost_lock(&mut self, fh: Fh) {
         if let Some(handle) = self.table.get_mut(&fh) {
             handle.lost_lock = true;
@@ -363,7 +376,8 @@ impl Handles {
         self.table.get(&fh).is_some_and(|handle| handle.lost_lock)
     }
 
-    /// Records the thread that has created the file.  The close must wait for its early SETATTRs.
+    /// Records that thread `creator` has created the file with `fh`.  Its SETATTRs are acknowledged
+    /// before they are applied, so the close must wait for them.
     pub fn set_creator(&mut self, fh: Fh, creator: u32) {
         if let Some(handle) = self.table.get_mut(&fh) {
             handle.waits_at_close = true;

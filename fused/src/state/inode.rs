@@ -164,7 +164,8 @@ impl<W> Inode<W> {
         })
     }
 
-    /// Records attributes as of log `index` that are sent to the kernel.  False if they are old.
+    /// Records that the kernel is sent `attr`, which is valid as of log `index`.  Returns false if
+    /// newer attributes have been seen already.
     pub fn record_sent(&mut self, attr: &Attr, index: u64) -> bool {
         self.set_access(Access::of(attr));
         self.is_access_revoked = false;
@@ -193,7 +194,8 @@ impl<W> Inode<W> {
         }
     }
 
-    /// Whether the kernel was last sent permissions that check otherwise than `access`.
+    /// Whether `access` differs from what the kernel was last sent in its owner, group or
+    /// permission bits.  The other bits of the mode are ignored.
     pub fn has_other_access(&self, access: Access) -> bool {
         let checked = |it: Access| (it.mode & 0o777, it.uid, it.gid);
         self.access
@@ -201,12 +203,15 @@ impl<W> Inode<W> {
             .is_some_and(|(old, _)| checked(*old) != checked(access))
     }
 
-    /// Whether the kernel may have checked against another ACL than that of the current `attr`.
+    /// Whether the kernel may have allowed an access by an ACL that has since been changed or
+    /// removed.  ACLs are extended attributes, so that is ruled out if the file is not known to
+    /// have had any.
     pub fn may_have_old_acl(&self, attr: &Attr) -> bool {
         self.is_access_revoked && (self.has_had_xattrs || attr.xattrs)
     }
 
-    /// Records permissions that Linux may discard, and so keep the previous ones.
+    /// Records that Linux is sent the permissions `access` in a reply that it may discard.  It
+    /// would then go on using the previous ones, so those are remembered too if they differ.
     pub fn offer_access(&mut self, access: Access) {
         if let Some((old, _)) = self
             .access
@@ -235,7 +240,9 @@ impl<W> Inode<W> {
         access.map_or(0, |(access, _)| access.mode)
     }
 
-    /// Attributes that leave the kernel's inode in place, but grant nothing.
+    /// Attributes for a reply when the real ones are unavailable.  They repeat the type, owner and
+    /// size that the kernel has, so that it keeps its inode, but grant no permission.  None if the
+    /// owner, or the size of a file, is unknown.
     pub fn placeholder_attr(&self) -> Option<Attr> {
         let (uid, gid) = self
             .sent_owner()
@@ -252,7 +259,8 @@ impl<W> Inode<W> {
         })
     }
 
-    /// Whether the kernel cannot have it open without an OPEN or OPENDIR.
+    /// Whether fused sees every open of this inode, as an OPEN or OPENDIR.  The kernel opens FIFOs
+    /// and devices without a request.
     pub fn opens_are_visible(&self) -> bool {
         matches!(self.kind, S_IFREG | S_IFDIR | S_IFLNK | S_IFSOCK)
     }
@@ -340,7 +348,8 @@ impl<W> Inode<W> {
         }
     }
 
-    /// Whether a read must be reported to raftd.  Later ones are not, until the inode changes.
+    /// Whether this read must be reported to raftd, to update the access time.  A true result
+    /// counts as that report, so further calls return false until the inode changes.
     pub fn take_atime_due(&mut self) -> bool {
         let due = self.is_atime_due();
         if due {
@@ -386,6 +395,7 @@ impl<W> Inode<W> {
         }
     }
 
+    /// The state for an open or changing inode, which is created if it does not exist yet.
     pub fn active(&mut self) -> &mut Active<W> {
         self.active.get_or_insert_default()
     }
@@ -437,10 +447,12 @@ impl<W> Inodes<W> {
         self.table.entry(ino).or_insert_with(|| Inode::new(ino))
     }
 
+    /// The state that `ino` has while it is open or has pending mutations; None at other times.
     pub fn if_active(&mut self, ino: InodeNo) -> Option<&mut Active<W>> {
         self.table.get_mut(&ino)?.active.as_deref_mut()
     }
 
+    /// Like `if_active`, but creates the inode's entry and its active state if they are missing.
     pub fn activate(&mut self, ino: InodeNo) -> &mut Active<W> {
         self.get_or_new(ino).active()
     }
@@ -506,7 +518,8 @@ impl<W> Inodes<W> {
         (inode, was_known)
     }
 
-    /// Returns true if the kernel has now forgotten a removed directory, which must be released.
+    /// Lowers the FUSE lookup count of `ino` by `nlookup`.  Returns true if the kernel has now
+    /// forgotten a removed directory, which must be released.
     pub fn forget(&mut self, ino: InodeNo, nlookup: u64) -> bool {
         let Some(inode) = self.table.get_mut(&ino) else {
             return false;
@@ -524,7 +537,8 @@ impl<W> Inodes<W> {
         self.table.get(&ino).is_some_and(|inode| inode.is_dir())
     }
 
-    /// Ends the leases of these inodes.  Returns each, and whether it is a directory.
+    /// Records that the lease no longer covers the permissions of the inodes in `range`.  Returns
+    /// each of them, and whether it is a directory.
     pub fn end_grants(&mut self, range: Range<InodeNo>) -> Vec<(InodeNo, bool)> {
         let end = |(ino, inode): (&InodeNo, &mut Box<Inode<W>>)| {
             inode.ttl = Ttl::ZERO;
@@ -533,6 +547,7 @@ impl<W> Inodes<W> {
         self.table.range_mut(range).map(end).collect()
     }
 
+    /// Whether `ino` is a removed directory that raftd keeps until the kernel forgets it.
     pub fn is_orphan(&self, ino: InodeNo) -> bool {
         self.table.get(&ino).is_some_and(|inode| inode.orphan)
     }
@@ -600,6 +615,7 @@ impl<W> Inodes<W> {
         }
     }
 
+    /// Invalidates the attributes that fused has cached and, if `bytes` is set, all readahead data.
     pub fn clear_all_caches(&mut self, bytes: bool) {
         for inode in self.table.values_mut() {
             inode.clear_cache(bytes);

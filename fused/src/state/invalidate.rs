@@ -53,6 +53,8 @@ struct Coalescing<K, V> {
 }
 
 impl<K: Hash + Eq + Clone, V> Coalescing<K, V> {
+    /// Appends an entry.  If `key` is already queued, `merge` adds `value` to that entry instead,
+    /// which keeps its place in the queue.
     fn push(&mut self, key: K, value: V, merge: impl FnOnce(&mut V, V)) {
         match self.map.get_mut(&key) {
             Some(old) => merge(old, value),
@@ -76,6 +78,8 @@ impl<K: Hash + Eq + Clone, V> Coalescing<K, V> {
         Some(self.order.get(self.first_free()?)?.1)
     }
 
+    /// Takes the oldest entry whose key no other thread is working on.  The caller must remove the
+    /// key from `active` when it is done.
     fn pop(&mut self) -> Option<(K, V)> {
         let (key, number) = self.order.remove(self.first_free()?)?;
         self.active.insert(key.clone(), number);
@@ -89,7 +93,8 @@ impl<K: Hash + Eq + Clone, V> Coalescing<K, V> {
         is_busy
     }
 
-    /// Removes and returns the replies whose entries are all done.
+    /// Removes and returns the deferred replies that can be resumed, because all entries that were
+    /// queued or active when they were deferred are done.
     fn passed(&mut self) -> Vec<ReqId> {
         let next = self.order.front().map_or(self.pushed, |first| first.1);
         let oldest = self.active.values().copied().fold(next, u64::min);
@@ -129,6 +134,7 @@ impl InodeQueue {
         });
     }
 
+    /// Whether an invalidation of `ino` is waiting in the queue or is being sent to the kernel.
     fn is_queued(&self, ino: InodeNo) -> bool {
         self.queue.active.contains_key(&ino) || self.queue.map.contains_key(&ino)
     }
@@ -196,8 +202,10 @@ impl Invalidations {
         self.has_root_attrs.store(true, Ordering::SeqCst);
     }
 
-    /// Returns the ranges of `ino` from offset `from` that no slow READ has locked (see `page_reads`).
-    /// Others get time to finish: after a truncation, the kernel pads a repeated READ with zeros.
+    /// Returns the byte ranges of `ino`, from offset `from` on, that can be invalidated without
+    /// blocking on a page that an unanswered READ has locked.  The READs that are left out are
+    /// marked to be repeated.  They first get `SLOW_READ` to finish, since after a truncation the
+    /// kernel pads a repeated READ with zeros.
     pub fn skip_page_reads(&self, ino: InodeNo, mut from: u64) -> Vec<Range<u64>> {
         let mut all = lock(&self.page_reads);
         let mut ranges = Vec::new();
@@ -226,13 +234,16 @@ impl Invalidations {
         ranges
     }
 
+    /// Makes reply `id` wait until the kernel's lock of `ino` has been free, which shows that the
+    /// call that holds it now has ended.  `pass_inode_lock` serves this queue.
     pub fn defer_for_inode_lock(&self, ino: InodeNo, id: ReqId) {
         lock(&self.inode_locks).push(ino, vec![id], |old, new| old.extend(new));
         self.inode_lock_ready.notify_one();
     }
 
-    /// Blocks until replies wait for the lock of an inode, and calls `pass` on it.  Returns those
-    /// that need not also wait for its queued invalidation.
+    /// Blocks until replies wait for the kernel's lock of an inode, and calls `pass`, which must
+    /// return once that lock has been free.  Returns the replies to resume now; the others go on to
+    /// wait for the inode's queued invalidation.
     pub fn pass_inode_lock(&self, pass: impl Fn(InodeNo)) -> Vec<ReqId> {
         let mut queue = lock(&self.inode_locks);
         loop {
@@ -272,11 +283,14 @@ impl Invalidations {
         self.push_entry(ino, b"", None);
     }
 
+    /// Asks the notifier to examine `count` more inodes, and to have the kernel evict the unused
+    /// ones.
     pub fn push_prune(&self, count: usize) {
         lock(&self.entries).prune += count;
         self.entry_ready.notify_one();
     }
 
+    /// Whether an invalidation of `ino` is waiting in the queue or is being sent to the kernel.
     pub fn is_queued(&self, ino: InodeNo) -> bool {
         lock(&self.inodes).is_queued(ino)
     }
@@ -335,7 +349,8 @@ impl Invalidations {
         }
     }
 
-    /// Blocks until an inode invalidation finds all threads blocked.
+    /// Blocks until the queue of inode invalidations is stalled: all permanent threads are busy,
+    /// and the next entry has not been taken for `STALL`.
     pub fn await_stall(&self) -> Stall {
         let mut inodes = lock(&self.inodes);
         loop {

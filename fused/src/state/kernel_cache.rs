@@ -111,7 +111,9 @@ impl KernelCache {
         };
     }
 
-    /// Assumes the worst of what a predecessor has let the kernel cache.
+    /// Sets the state for an inode taken over from the previous fused.  What the kernel has cached
+    /// is unknown, so it is assumed to have attributes, all pages, and a size that may be too
+    /// small.
     pub fn inherit(&mut self) {
         self.has_attrs = true;
         self.uncacheable = true;
@@ -153,6 +155,7 @@ impl KernelCache {
         self.pages_end = self.pages_end.max(end.next_multiple_of(PAGE));
     }
 
+    /// Whether the kernel's page cache may hold data of the file at or after offset `from`.
     pub fn has_pages(&self, from: u64) -> bool {
         self.pages_end > from
     }
@@ -247,7 +250,9 @@ impl KernelCache {
         later.map_or(size, |end| end.1)
     }
 
-    /// Counts a size check.  Page invalidations wait for it, up to `SIZE_CHECK_MAX`.
+    /// Records that one more thread has opened or locked the file and is about to fetch its size.
+    /// An invalidation could make Linux discard that reply, so those of pages wait, up to
+    /// `SIZE_CHECK_MAX`.
     fn begin_size_check(&mut self, now: Instant) {
         let checks = self.size_checks.get_or_insert_default();
         checks.threads += 1;
@@ -303,7 +308,9 @@ impl KernelCache {
         checks.stale.take_if(over).map(|(from, _)| from)
     }
 
-    /// Makes the inode cacheable if the attributes accepted, from `generation`, are still current.
+    /// Records that Linux has certainly accepted attributes that were sent at `generation`.  If
+    /// nothing has changed since, the inode may be cached again, and its old permissions are out of
+    /// use.
     pub fn confirm(&mut self, generation: u64) {
         if self.generation == generation {
             self.uncacheable = false;
@@ -311,7 +318,8 @@ impl KernelCache {
         }
     }
 
-    /// Records that the kernel may use `access` until it has certainly accepted newer attributes.
+    /// Records that the kernel may still check against the outdated permissions `access`.  The
+    /// inode is uncacheable until the kernel has certainly accepted newer attributes (`confirm`).
     pub fn add_old_access(&mut self, ino: InodeNo, mut access: Access) {
         self.uncacheable = true;
         self.generation += 1;
@@ -366,7 +374,9 @@ impl ThreadTable {
         self.now
     }
 
-    /// Takes the inode and generation of the attributes that the thread's new request confirms.
+    /// Call this when thread `pid` sends a new request, which proves that the kernel has processed
+    /// its previous reply.  Takes the inode and generation of the attributes in that reply, if
+    /// Linux was sure to accept them.
     pub fn take_confirmed(&mut self, pid: u32) -> Option<(InodeNo, u64)> {
         self.table.get_mut(&pid)?.unconfirmed.take()
     }

@@ -50,6 +50,7 @@ pub fn record(tag: &Tag, len: u64, took: Duration) {
     METER.record(tag.from, tag.ino, &Load::of_request(bytes, took));
 }
 
+/// The latency histogram of each class of requests, since this process started.
 pub fn all() -> Box<Latencies> {
     Box::new(HISTOGRAMS.each_ref().map(Histogram::counts))
 }

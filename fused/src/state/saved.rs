@@ -295,7 +295,8 @@ pub fn begin(saves_requests: bool) {
     SAVED_STATE.get().inspect(|m| m.set(FINISHED_AT, progress));
 }
 
-/// The words into which the device is read.
+/// The buffer in the saved state that receives the start of each request from OpenBSD's device, so
+/// that a successor finds the request even if this process dies right after the read.
 pub fn inbox() -> &'static [AtomicU64] {
     let words = SAVED_STATE
         .get()
@@ -310,11 +311,13 @@ pub fn inbox_request() -> Option<Vec<u8>> {
     (*words.first()? != 0).then(|| words.into_iter().flat_map(u64::to_ne_bytes).collect())
 }
 
+/// Marks the inbox as empty, so that a successor takes no request from it.
 pub fn clear_inbox() {
     SAVED_STATE.get().inspect(|memory| memory.set(INBOX_AT, 0));
 }
 
-/// Records that it has finished them.  Any thread that would change the saved state now blocks.
+/// Tells a successor that this process has answered its requests, and freezes the saved state: the
+/// lock is leaked on purpose, so any thread that would save or drop a fact now blocks.
 pub fn finish() {
     if let Some(memory) = SAVED_STATE.get() {
         std::mem::forget(lock(&memory.free));
@@ -323,7 +326,9 @@ pub fn finish() {
 }
 
 impl Fact<'_> {
-    /// Returns the length.
+    /// Writes this fact to `buffer`, and returns its length.  A fact that an older release can do
+    /// without is preceded by a marker, `SKIPPED` or `OPTIONAL`, that makes such a release ignore
+    /// it.
     fn encode(&self, buffer: &mut [u8]) -> postcard::Result<usize> {
         let bytes = match self {
             Fact::LookupPin { .. }
@@ -343,6 +348,8 @@ impl Fact<'_> {
         bytes.map(|bytes| bytes.len())
     }
 
+    /// Reverses `encode`.  The first two cases match the markers `SKIPPED` and `OPTIONAL`.  An
+    /// unknown fact after `OPTIONAL` is decoded as that marker, which has no effect.
     fn decode(bytes: &[u8]) -> postcard::Result<Fact<'_>> {
         match postcard::take_from_bytes(bytes)? {
             (Fact::Unreported { fh: Fh(0), .. }, rest) => postcard::from_bytes(rest),
@@ -356,6 +363,8 @@ impl Fact<'_> {
         }
     }
 
+    /// Stores this fact for a successor, until the returned `Saved` is dropped.  If it does not
+    /// fit, the whole saved state is marked as unusable.
     pub fn save(&self) -> Saved {
         let Some(memory) = SAVED_STATE.get() else {
             return Saved::default();
@@ -409,7 +418,8 @@ impl SavedState {
             .map_or(0, |word| word.load(Ordering::Acquire))
     }
 
-    /// The stores keep their order.
+    /// Stores one word.  Release ordering keeps the stores in program order, so a successor never
+    /// finds a cell marked as used before its data is complete.
     fn set(&self, at: usize, value: u64) {
         if let Some(word) = self.words.get(at) {
             word.store(value, Ordering::Release);
@@ -422,7 +432,8 @@ impl SavedState {
         ((header >> 32) as usize, header as u32 != 0)
     }
 
-    /// Stores the first `len` bytes of `buffer` in a cell.
+    /// Stores the first `len` bytes of `buffer` in a free cell of that size, or else in a new one
+    /// at the end.  Returns the position of the cell, or None if there is no room.
     fn put(&self, buffer: &[u8], len: usize) -> Option<usize> {
         let mut free = lock(&self.free);
         let size = len.div_ceil(8);
@@ -441,7 +452,8 @@ impl SavedState {
         Some(cell)
     }
 
-    /// Fills the free lists, and returns the cells in use.
+    /// Walks the cells that the predecessor has left: puts the free ones on the free lists, and
+    /// returns those in use.  None if a cell has an impossible size.
     fn scan(&self) -> Option<Vec<usize>> {
         let mut free = lock(&self.free);
         let mut used = Vec::new();

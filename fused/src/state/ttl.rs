@@ -27,6 +27,7 @@ pub struct Ttl(Duration);
 impl Ttl {
     pub const ZERO: Ttl = Ttl(Duration::ZERO);
 
+    /// A TTL that ends at the time `end` on the boot clock.
     pub fn until(end: Duration) -> Ttl {
         Ttl(end)
     }
@@ -42,6 +43,7 @@ impl Ttl {
         }
     }
 
+    /// Whether no time is left: the TTL was zero from the start, or has run out by now.
     pub fn is_zero(self) -> bool {
         self.left().is_zero()
     }

@@ -51,8 +51,10 @@ impl State {
         has_ttl || lease.is_some_and(|lease| lease.covers(&[ino]))
     }
 
-    /// Records that the kernel may check a permission against `attr` (revoked.rs).  OpenBSD checks
-    /// against nothing but the last reply.
+    /// Records a GETATTR reply for a directory, against which the kernel may check a permission.
+    /// Unless a lease or read barrier has verified `attr`, its permissions may be revoked and are
+    /// kept for revoked.rs.  A verified reply clears those on OpenBSD, which checks only against
+    /// the last reply.
     fn note_access(&mut self, attr: &Attr, is_verified: bool) {
         match self.inodes.kernel_cache(attr.ino).filter(|_| attr.is_dir()) {
             Some(cache) if !is_verified => cache.add_old_access(attr.ino, Access::of(attr)),
@@ -93,6 +95,7 @@ impl State {
     }
 }
 
+/// Stand-in attributes for a directory that no longer exists: no links and no permissions.
 fn removed_dir_attr(ino: InodeNo) -> Attr {
     Attr {
         ino,
@@ -284,8 +287,9 @@ impl Ops {
         }
     }
 
-    /// Asks raftd for attributes: by the request `leased`, or without that or a quorum from its
-    /// local state.
+    /// Asks raftd for the attributes of `ino`.  `leased` is a request that verifies them by a lease
+    /// or read barrier.  If it is None, or fails for lack of a quorum, raftd's local state answers.
+    /// The last argument of `then` says whether the attributes are verified.
     fn request_attr(
         &self,
         deadline: Instant,

@@ -56,7 +56,10 @@ impl Caller {
         }
     }
 
-    /// The caller of a touch, or of a chmod with the set-group-ID bit, of the file with `attr`.
+    /// The caller to send to raftd for a touch, or a chmod that sets the set-group-ID bit, of the
+    /// file with `attr`.  It gets the file's group if the result depends on that and it is a
+    /// member.  Fails if it needs to be a member and is not, or if its membership matters and is
+    /// unknown.
     fn for_file(self, attr: &Attr, set: &SetAttr, is_member: IsMember) -> Result<Caller, Errno> {
         if sets_sgid(set) {
             return self.as_member(attr.gid, is_member);

@@ -38,6 +38,7 @@ pub(super) struct Attrs {
 }
 
 impl Attrs {
+    /// Caches a result of STATFS, as a fallback for when raftd does not respond, and returns it.
     fn record_statfs(&mut self, ino: InodeNo, statfs: Statfs) -> Statfs {
         if self.statfs.len() >= STATFS_MAX {
             self.statfs.pop_last();
@@ -54,6 +55,8 @@ impl Attrs {
             .copied()
     }
 
+    /// Records the log `index` of this mount's `op` if that may have moved or removed a directory.
+    /// GETATTR does not use attributes that fused has cached from before that index.
     pub fn note_mutation(&mut self, op: &FsOp, index: u64) {
         if op.edit().may_move_dir() {
             self.moved_index = self.moved_index.max(index);

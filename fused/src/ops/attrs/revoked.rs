@@ -32,7 +32,8 @@ use common::xattr::ACL_ACCESS;
 use nix::errno::Errno;
 
 impl Ops {
-    /// Passes `reply` to `then`, unless `check_revoked` fails.
+    /// Fails `reply` if the caller has lost the permission `wanted`, an inode and its permission
+    /// bits (`check_revoked`).  Otherwise passes `reply` on to `then`.
     pub(in crate::ops) fn unless_revoked<T: 'static>(
         &self,
         caller: Caller,
@@ -46,7 +47,9 @@ impl Ops {
         });
     }
 
-    /// Fails if the caller has lost the permission bits `wanted` for `ino`.
+    /// Gives `then` EACCES if outdated permissions of `ino`, which the kernel may have used, grant
+    /// the caller the bits `wanted` and the current ones do not.  raftd is asked only if there are
+    /// such.
     pub(in crate::ops) fn check_revoked(
         &self,
         mut caller: Caller,

@@ -108,7 +108,8 @@ impl Ops {
         });
     }
 
-    /// Continues `setattr`.  On Linux, only ftruncate(2) comes with a handle.
+    /// Continues `setattr` with the caller to send to raftd.  A truncation by path is first checked
+    /// for a revoked write permission.  On Linux, only ftruncate(2) comes with a handle.
     fn setattr_as(
         &self,
         caller: Caller,

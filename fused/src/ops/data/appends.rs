@@ -87,17 +87,21 @@ impl Appends {
         }
     }
 
-    /// Adopts a file that the predecessor had open for writing.
+    /// Adopts a file that the predecessor had open for writing.  Thread 0 stands for its unknown
+    /// openers, and the file may have been opened again without an OPEN.
     pub fn restore(&mut self, ino: InodeNo, appends: bool) {
         self.note_open(ino, 0, appends);
         self.note_lookup(ino, 0);
     }
 
-    /// The kernel releases all handles of a file together.
+    /// Forgets `ino` when its last handle is released.  The kernel releases all handles of a file
+    /// together.
     pub fn note_release(&mut self, ino: InodeNo) {
         self.0.remove(&ino);
     }
 
+    /// Records that `thread` has looked up `ino`.  If the file is already open, the thread may now
+    /// open it without an OPEN, and so with flags that fused does not see.
     pub fn note_lookup(&mut self, ino: InodeNo, thread: u32) {
         if let Some(file) = self.0.get_mut(&ino) {
             file.is_shared = true;
@@ -141,6 +145,8 @@ impl Appends {
         }
     }
 
+    /// Records that `thread` truncates `ino`.  The sizes sent so far no longer mark the end of the
+    /// file, and the thread is taken to overwrite the file rather than append to it.
     pub fn note_truncation(&mut self, ino: InodeNo, thread: u32) {
         if let Some(file) = self.0.get_mut(&ino) {
             file.ends.clear();
@@ -151,7 +157,9 @@ impl Appends {
         }
     }
 
-    /// Records a WRITE of `len` bytes, and returns where it belongs.
+    /// Decides whether a WRITE of `len` bytes at `offset` is an append, which it can be only if
+    /// `offset` is the size that `thread` was last sent.  Also forgets the sizes sent so far, which
+    /// the WRITE outdates.
     pub fn place(&mut self, ino: InodeNo, thread: u32, offset: u64, len: usize) -> Placement {
         let Some(file) = self.0.get_mut(&ino) else {
             return Placement::AtOffset;

@@ -78,10 +78,12 @@ impl Data {
         }
     }
 
+    /// Stops opening `ino` from the cache, because the file has changed.
     pub fn invalidate(&mut self, ino: InodeNo) {
         self.open_cache.invalidate(ino);
     }
 
+    /// Stops opening any file from the cache, and from caching responses older than log `index`.
     pub fn invalidate_all(&mut self, index: u64) {
         self.open_cache.invalidate_all(index);
     }
@@ -98,10 +100,14 @@ impl Data {
         self.has_snapshots = has_snapshots;
     }
 
+    /// Records that raftd has resumed a new connection, so that the next sweep reports its counts
+    /// even if they are unchanged.
     pub fn note_resumed(&mut self) {
         self.reported_unpinned = None;
     }
 
+    /// Records that this mount has changed a file at log `index`.  The checksums in an older
+    /// response to an open are then not used.
     pub fn note_change(&mut self, index: u64) {
         self.changed_index = self.changed_index.max(index);
     }

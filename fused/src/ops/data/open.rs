@@ -58,6 +58,8 @@ struct OpenCall {
 }
 
 impl State {
+    /// Creates a handle for an open of `ino` with the open(2) `flags`, and decides whether its
+    /// writes are synchronous and whether it bypasses the page cache.
     pub(in crate::ops) fn open_handle(&mut self, ino: InodeNo, flags: i32) -> OpenOut {
         let write = flags & libc::O_ACCMODE != libc::O_RDONLY;
         let sync = flags & (libc::O_SYNC | libc::O_DSYNC) != 0 || self.strict;
@@ -91,8 +93,10 @@ impl State {
         }
     }
 
-    /// Whether the kernel has allowed an open by other permissions than the current ones in `attr`.
-    /// No gate guards a file that is reached by a descriptor or a bind mount.  If so, records both.
+    /// Whether the kernel has allowed this open by permissions that differ from the current ones in
+    /// `attr`.  That can happen to a file that is reached by a descriptor or a bind mount, since no
+    /// directory is checked on the way.  If so, this also records the old and the new permissions
+    /// for `check_revoked`.
     fn has_missed_access(&mut self, attr: &Attr, index: u64) -> bool {
         let inode = self.inodes.get(attr.ino).filter(|it| it.is_newest(index));
         let Some(inode) = inode.filter(|_| self.names.gates.is_enabled()) else {
@@ -126,7 +130,9 @@ impl Ops {
         self.unless_revoked(caller, (ino, wanted_by(flags)), reply, open);
     }
 
-    /// raftd opens a removed file only for a call that has looked it up before.
+    /// Continues `open` after the permission check: opens the file without a request if it was just
+    /// created or is cached, and otherwise asks raftd.  raftd opens a removed file only for a call
+    /// that has looked it up before.
     fn open_permitted(&self, caller: Caller, ino: InodeNo, flags: i32, reply: Reply<OpenOut>) {
         let Caller { cred, pid } = caller;
         let write = flags & libc::O_ACCMODE != libc::O_RDONLY;
@@ -256,8 +262,9 @@ impl Ops {
         self.finish_open(state, call, file, response.ticket);
     }
 
-    /// Checks the permissions for a file that raftd has opened, and then opens it again, because
-    /// that response is old by then.  The first pin keeps the file meanwhile.
+    /// Checks that the caller has not lost its permission for a file that raftd has opened.  Then
+    /// opens the file again, because the first response is outdated by then.  The pin of the first
+    /// open keeps the file in existence meanwhile.
     fn recheck_open(&self, mut call: OpenCall) {
         let ino = call.ino;
         let cred = call.cred;
@@ -342,12 +349,14 @@ impl Ops {
         }
     }
 
-    /// Whether a handle exists that the kernel has yet to ask for, and would never close.
+    /// Whether a file that MKNOD has opened on OpenBSD still waits for the OPEN that follows.  The
+    /// kernel does not know that handle, and would never close it.
     pub fn has_preopened(&self) -> bool {
         !lock(&self.state).data.preopened.is_empty()
     }
 
-    /// Drops one of this mount's references to `ino` in raftd, which sends no response.
+    /// Drops one of this mount's references (pins) to `ino`.  If that was a share in the pin of the
+    /// open cache, raftd is not told; otherwise it gets a Release, to which it sends no response.
     pub(in crate::ops) fn release_inode(&self, ino: InodeNo) {
         if !lock(&self.state).data.open_cache.unshare(ino) {
             self.send_oneway(FsOp::Release { ino });

@@ -67,7 +67,8 @@ impl OpenCache {
         self.entries.is_empty()
     }
 
-    /// Caches a current response.  A new entry takes over its pin, which the handle then shares.
+    /// Caches raftd's response to an open, if it is current, of a small regular file, and there is
+    /// room.  A new entry takes over the response's pin, which the handle being opened then shares.
     pub fn insert(&mut self, file: &OpenedFile) {
         let attr = &file.attr;
         let is_suitable = attr.is_file() && attr.nlink > 0 && attr.size <= SIZE_MAX;
@@ -85,6 +86,7 @@ impl OpenCache {
         self.entries.insert(attr.ino, entry);
     }
 
+    /// The entry of `ino`, unless the file has changed since it was cached.
     fn current(&mut self, ino: InodeNo) -> Option<&mut Entry> {
         let entry = self.entries.get_mut(&ino)?;
         entry.file.is_some().then_some(entry)
@@ -98,7 +100,8 @@ impl OpenCache {
         entry.file.clone()
     }
 
-    /// Ends one use of a pin of `ino`.  False if raftd must drop a pin, because none is shared.
+    /// Gives up one handle's share in the pin that the entry of `ino` keeps.  Returns false if no
+    /// handle shares it: the caller must then release a pin of its own in raftd.
     pub fn unshare(&mut self, ino: InodeNo) -> bool {
         let entry = self.entries.get_mut(&ino).filter(|entry| entry.sharers > 0);
         entry.map(|entry| entry.sharers -= 1).is_some()
@@ -151,7 +154,8 @@ impl OpenCache {
         dropped
     }
 
-    /// The number of handles that use the entries, less the pins that those keep.
+    /// How many more handles are open than raftd can tell from its pins: each entry has one pin,
+    /// however many handles share it.  Entries without handles can make this negative.
     pub fn unpinned_opens(&self) -> i64 {
         let unpinned = |entry: &Entry| i64::from(entry.sharers) - 1;
         self.entries.values().map(unpinned).sum()

@@ -83,12 +83,14 @@ pub fn start(ops: &Arc<Ops>) {
     }
 }
 
+/// The first `want` bytes of `data`, or all of it if it is shorter.
 fn prefix(data: &[u8], want: u32) -> &[u8] {
     data.get(..want as usize).unwrap_or(data)
 }
 
 impl State {
-    /// The size that the kernel has, or 0 if it may be due to a pending mutation.
+    /// The file size last sent to the kernel.  While a mutation is pending, that size may include
+    /// data that is not applied yet, so this returns 0.
     fn settled_size(&mut self, ino: InodeNo) -> u64 {
         if self.inodes.has_pending(ino) {
             0
@@ -97,11 +99,14 @@ impl State {
         }
     }
 
+    /// Whether reads update access times.  That is a mutation, so it needs a writable mount and a
+    /// quorum.
     fn tracks_atime(&self, mount: &Mount) -> bool {
         !mount.noatime && !mount.read_only && self.quorum
     }
 
-    /// Whether this read must be reported to raftd to update the access time.
+    /// Whether this read must be reported to raftd to update the access time.  A true result counts
+    /// as that report, so the caller must send it.
     pub(in crate::ops) fn take_atime_due(&mut self, mount: &Mount, ino: InodeNo) -> bool {
         self.tracks_atime(mount) && self.inodes.get(ino).is_some_and(|i| i.take_atime_due())
     }

@@ -40,6 +40,8 @@ const RENEWAL_WAIT: Duration = Duration::from_secs(1);
 const _: () = assert!(SWEEP_INTERVAL.as_millis() < READ_LEASE.as_millis());
 
 impl State {
+    /// Stores the read lease that raftd has sent.  Without the `pipe`, which shows whether raftd
+    /// still upholds the lease, the mount has none.
     pub(in crate::ops) fn set_read_lease(
         &mut self,
         until: Duration,
@@ -50,6 +52,7 @@ impl State {
         self.read_lease = pipe.map(|pipe| ReadLease::new(until, except, pipe, next));
     }
 
+    /// Whether the sweeping thread has work: reads to report, cached opens, or pins of lookups.
     fn uses_read_lease(&self) -> bool {
         self.data.leased_reads > 0 || !self.data.open_cache.is_empty() || self.names.pin_count() > 0
     }
@@ -76,6 +79,8 @@ pub(in crate::ops) fn start(ops: &Arc<Ops>) {
 }
 
 impl Ops {
+    /// Releases the cached opens and the pins of lookups that are outdated or unused.  Also tells
+    /// raftd how many reads and opens fused has served without it, if there is anything new.
     fn sweep_open_cache(&self) {
         let mut state = lock(&self.state);
         let mut dropped = state.data.open_cache.sweep(Instant::now());
@@ -97,12 +102,15 @@ impl Ops {
         }
     }
 
+    /// Wakes the sweeping thread if it is idle.  Call this under the lock, before adding the work
+    /// that makes `uses_read_lease` true.
     pub(in crate::ops) fn wake_sweeper(&self, state: &State) {
         if !state.uses_read_lease() {
             self.read_lease_used.notify_one();
         }
     }
 
+    /// Counts an open or lookup that was served without a request, for the next report to raftd.
     pub(in crate::ops) fn count_leased_read(&self, state: &mut State) {
         self.wake_sweeper(state);
         state.data.leased_reads = state.data.leased_reads.saturating_add(1);
@@ -121,7 +129,8 @@ impl Ops {
         Some(file)
     }
 
-    /// Whether `name` is known to be missing, so that its lookup needs no request.
+    /// Whether `name` is known to be missing under a read lease, so that its lookup needs no
+    /// request.  A true result is also counted as a read under that lease.
     pub(in crate::ops) fn is_missing(&self, state: &mut State, dir: InodeNo, name: &[u8]) -> bool {
         let lease = state.read_lease.as_ref();
         let is_missing =
@@ -132,7 +141,9 @@ impl Ops {
         is_missing
     }
 
-    /// Caches the start of a file, read as of log `index`, unless the kernel does.
+    /// Offers `data`, read from the start of `ino` as of log `index`, to the open cache, which
+    /// keeps it if it is a whole small file.  Only OpenBSD needs this, since Linux has its page
+    /// cache.
     pub(in crate::ops) fn cache_small_file(&self, ino: InodeNo, data: &[u8], index: u64) {
         let mut state = lock(&self.state);
         let may_be_stale =

@@ -58,7 +58,8 @@ impl<R> Default for ReadQueue<R> {
 }
 
 impl<R> ReadQueue<R> {
-    /// Queues `read`.  `describe` gets its number.
+    /// Queues `read` for one of the threads.  `describe` gets the read's serial number, and returns
+    /// what `sample` reports if the read is slow.
     pub fn push(&self, read: R, describe: impl FnOnce(u64) -> DiskRead) {
         let mut reads = lock(&self.reads);
         reads.last += 1;
@@ -94,7 +95,8 @@ impl<R> ReadQueue<R> {
         }
     }
 
-    /// The oldest of the unfinished reads that were unfinished at the previous call too.
+    /// Returns the slow reads: those that were already queued or running at the previous call, up
+    /// to `DISK_READS_MAX`.  Each call starts a new interval, so only one thread may call this.
     pub fn sample(&self) -> Vec<DiskRead> {
         let mut reads = lock(&self.reads);
         let queued = reads.queued.iter().map(|(description, _)| description);

@@ -122,7 +122,9 @@ impl State {
         }
     }
 
-    /// Whether `write` is the writeback of an SQLite index that is not to be stored.
+    /// Stores the data in fused's memory, or discards it, if `write` is the writeback of an SQLite
+    /// index (`keep_index`).  Returns true if that completes the write, so that it is not sent to
+    /// raftd.
     fn keeps_writeback(&mut self, write: &WriteIn<'_>) -> bool {
         write.mapped && self.keep_index(write.at.ino, write.at.offset, write.data)
     }
@@ -178,7 +180,9 @@ impl Ops {
         self.admit_write(state, cred, write, deadline, reply);
     }
 
-    /// Sends a write or refuses it, once it has any lease or guard that it needs.
+    /// Sends a write, or fails it if its process has lost a lock or its handle has an error.  It
+    /// first waits if it relies on a lock whose lease has ended, or needs the guard of an SQLite
+    /// database (locks/sqlite.rs), and then starts over.
     fn admit_write(
         &self,
         mut state: Locked,
@@ -533,6 +537,8 @@ impl Ops {
         self.close_fenced(fh, owner, finish);
     }
 
+    /// Continues `flush` once any fence of the handle has been dealt with (locks/fence.rs): unlocks
+    /// `owner`, waits for pending mutations where a close must, and replies with any write error.
     fn finish_flush(&self, caller: Caller, ino: InodeNo, fh: Fh, owner: u64, reply: Reply<()>) {
         let mut state = lock(&self.state);
         let pending = state.inodes.has_pending(ino);
@@ -598,7 +604,8 @@ impl Ops {
         });
     }
 
-    /// Adds the append `op` through `fh` to the corked one.  False if it does not continue that.
+    /// Merges the append `op`, made through `fh`, into the append that is being held back (corked).
+    /// Returns false if there is none, or `op` does not continue it or does not fit.
     fn extend_corked(&self, state: &mut State, fh: Fh, op: &FsOp, data: &[u8]) -> bool {
         let Some(id) = state.data.last_corked else {
             return false;

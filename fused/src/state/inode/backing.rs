@@ -40,6 +40,7 @@ impl<W> Inodes<W> {
         }
     }
 
+    /// Puts `ino` at the end of the queue from which `evict_backing` closes backing files.
     fn append_to_clock(&mut self, ino: InodeNo) {
         self.last_key += 1;
         let key = self.last_key;

@@ -22,6 +22,8 @@ use common::fs::InodeNo;
 pub(super) const RETRIES_MAX: u16 = 2000;
 
 impl<W> Inode<W> {
+    /// Updates this inode in the saved state, for a successor, or removes it from there if the
+    /// kernel has forgotten it.
     pub(super) fn save(&mut self) {
         let saved = SavedInode {
             ino: self.ino,
@@ -42,15 +44,19 @@ impl<W> Inode<W> {
         };
     }
 
+    /// Whether this inode was taken over from the previous fused of the mount.
     pub fn is_inherited(&self) -> bool {
         self.retries.is_some()
     }
 
+    /// Marks this as a removed directory, which raftd must keep until the kernel forgets it.
     pub fn set_orphan(&mut self) {
         self.orphan = true;
         self.save();
     }
 
+    /// Records a chown through another mount, after which it is unknown which owner the kernel
+    /// checks against.
     pub fn set_owner_changed(&mut self) {
         self.owner_changed = true;
         self.save();
@@ -76,8 +82,10 @@ impl<W> Inodes<W> {
         inode.save();
     }
 
-    /// Whether to repeat an invalidation of `ino`, which the kernel has not found.  The count of an
-    /// inherited inode may be too high for good, if the predecessor died before its reply.
+    /// Whether to repeat an invalidation of `ino` that failed because the kernel did not find the
+    /// inode.  For an inherited inode each call uses up one of a limited number of retries: if the
+    /// predecessor died before a reply, the lookup count is too high and the kernel may never have
+    /// the inode.
     pub fn take_retry(&mut self, ino: InodeNo) -> bool {
         let Some(inode) = self.get(ino).filter(|inode| inode.nlookup > 0) else {
             return false;
