@@ -246,6 +246,7 @@ fn main() {
     if is_openbsd {
         ops::process_table::start(&ops, processes);
     }
+    // Without that file, as on OpenBSD, fused finds no mounts below a renamed directory.
     let _ = mountinfo.map(|it| ops.mountinfo.set(it.into()));
     let take_over = |facts| ops.take_over(facts, !is_openbsd);
     if let Some(Err(e)) = inheritance.as_ref().map(take_over) {

@@ -38,7 +38,8 @@ impl ParentSender {
         ParentSender(Arc::new(Mutex::new(writer)))
     }
 
-    /// If the parent is gone, the thread that reads from it exits.
+    /// Sends `msg` to the parent, and blocks until it is written.  A failed write is ignored: if
+    /// the parent is gone, the thread that reads from it ends the process.
     pub fn send(&self, msg: &FusedToParent) {
         let mut writer = lock(&self.0);
         if let Err(e) = writer.compose(msg, 0, None, &[]) {
@@ -47,6 +48,7 @@ impl ParentSender {
         let _ = writer.flush_blocking();
     }
 
+    /// Tells the parent that a successor can now take over the mount, and exits.
     pub fn exit_handed_over(&self) -> ! {
         HAS_HANDED_OVER.store(true, Ordering::SeqCst);
         self.send(&FusedToParent::HandedOver);
@@ -75,6 +77,8 @@ pub enum Order {
     RaftdIsLate(bool),
 }
 
+/// Reads the mount's configuration and descriptors from the parent, up to `Startup`.  Exits if a
+/// required one is missing.
 pub fn receive(parent: &mut ParentReader) -> Setup {
     let mut mount = None;
     let mut control = None;
@@ -97,6 +101,7 @@ pub fn receive(parent: &mut ParentReader) -> Setup {
                 saved_state = Some((received(imsg.take_fd()), is_successor));
             }
             ParentToFused::LogVerbose(verbose) => log_setverbose(verbose),
+            // This socket stays open until the exit, which the watchdog detects by its closing.
             ParentToFused::WatchdogFd => std::mem::forget(received(imsg.take_fd())),
             ParentToFused::Startup => break,
             ParentToFused::HandOver | ParentToFused::RaftdIsLate(_) => unexpected(&imsg.msg),
@@ -118,6 +123,8 @@ fn received<T>(result: Result<T, impl Display>) -> T {
     result.unwrap_or_else(|e| fatal!(e, "dfsd: cannot receive"))
 }
 
+/// Exits because the parent has closed the channel.  That is expected after a handover, and an
+/// error at any other time.
 fn exit_lost_parent() -> ! {
     if HAS_HANDED_OVER.load(Ordering::SeqCst) {
         exit(0);

@@ -58,6 +58,7 @@ fn queued_bytes(writer: &Option<Writer>) -> usize {
     writer.as_ref().map_or(0, Writer::queued_bytes)
 }
 
+/// Appends `msg` and its `payload` to the writer's queue, without sending anything yet.
 fn compose(writer: &mut Writer, msg: &FusedToRaftd, payload: Payload) {
     let composed = if payload.as_ref().is_empty() {
         writer.compose(msg, 0, None, &[])

@@ -48,6 +48,7 @@ pub(super) fn sent_cred(req: &Request) -> Option<Cred> {
     Some(Cred { uid, gid })
 }
 
+/// The kernel's ID of `req` and its calling thread, by which a signal can end the request.
 pub(super) fn call(req: &Request) -> Call {
     let id = req.request_id().0;
     let pid = req.pid();
@@ -91,6 +92,7 @@ fn time(time: SystemTime) -> Time {
     }
 }
 
+/// Converts to a `SystemTime`.  A time that it cannot represent becomes the epoch.
 fn system_time(time: Time) -> SystemTime {
     let epoch = SystemTime::UNIX_EPOCH;
     let nsec = Duration::from_nanos(time.nsec.into());

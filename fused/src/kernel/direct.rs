@@ -65,7 +65,9 @@ struct Request<'a> {
     operation: Operation<'a>,
 }
 
-/// Executes `message` if it is one of these requests.  Returns whether it is.
+/// Executes `message` if it is a LOOKUP, GETATTR or FORGET.  Returns false for any other request,
+/// which the caller must pass to fuser.  `is_resent` says that the predecessor has left it
+/// unanswered.
 pub fn execute(ops: &Arc<Ops>, message: &[u8], is_resent: bool) -> bool {
     let request = Request::decode(message);
     request.map(|it| it.execute(ops, is_resent)).is_some()
@@ -84,7 +86,8 @@ fn take_u64(bytes: &mut &[u8]) -> Option<u64> {
 }
 
 impl Request<'_> {
-    /// None for any other request, and for one that is malformed.  fuser gets those.
+    /// Parses a LOOKUP, GETATTR or FORGET.  None for any other request, and for one that is
+    /// malformed; fuser gets those.
     fn decode(message: &[u8]) -> Option<Request<'_>> {
         let mut rest = message;
         let len = take_u32(&mut rest)?;
@@ -143,6 +146,9 @@ impl Request<'_> {
         }
     }
 
+    /// Returns the callback that encodes this request's result with `encode` and writes it to the
+    /// device.  Also tells `Ops` of the thread's new request, and starts to measure its latency
+    /// under `class`.
     fn reply<T: 'static>(
         &self,
         ops: &Ops,
@@ -174,6 +180,7 @@ struct Unanswered {
 impl Unanswered {
     fn send(self, answer: Answer) {
         relay::answer(self.id, answer);
+        // Dropping it would send a second reply, with EIO.
         std::mem::forget(self);
     }
 }
@@ -184,7 +191,8 @@ impl Drop for Unanswered {
     }
 }
 
-/// Fails while fused is exiting, like `entry_reply` in convert.rs.
+/// Encodes the reply to LOOKUP.  It fails while fused is exiting, because OpenBSD would create a
+/// vnode, and leave it locked forever when its first GETATTR fails.
 fn encode_entry(entry: EntryOut) -> Answer {
     if EXITING.load(Ordering::Relaxed) {
         return Err(Errno::ENXIO);

@@ -77,6 +77,8 @@ pub(super) fn is_resent(req: &Request) -> bool {
     (id & RESENT != 0 && INIT.get().is_some_and(can_resend)) || relay::is_resent(id)
 }
 
+/// Saves what the kernel has sent in INIT, which a successor must replay since the kernel sends it
+/// only once.  The `Saved` is leaked on purpose, so that the fact is never removed.
 pub(super) fn save_init(config: &KernelConfig) {
     let Version(major, minor) = config.kernel_abi();
     let flags = config.capabilities().bits();
@@ -105,7 +107,9 @@ pub(super) fn stop_if_asked() {
     readers.stopped -= 1;
 }
 
-/// Returns once the readers have stopped for good, and the saved state is final.
+/// Prepares a planned restart: stops the device readers, and waits until the requests that they
+/// have read are answered.  Returns once the readers have stopped for good, and the saved state is
+/// final.
 pub fn hand_over(ops: &Ops) {
     let began = Instant::now();
     let mut pause = PAUSE_MIN;
@@ -159,7 +163,8 @@ pub(super) struct Resender {
 }
 
 impl InitReplay {
-    /// Fails if the mount cannot be taken over.  Call it before the sandbox is entered.
+    /// Prepares a socket from which fuser can read the INIT that the predecessor has saved.  Fails
+    /// if the mount cannot be taken over.  Call it before the sandbox is entered.
     pub fn new(inheritance: &Inheritance) -> io::Result<InitReplay> {
         let mut found = None;
         inheritance.for_each(|fact| {
@@ -186,6 +191,7 @@ impl InitReplay {
 }
 
 impl Resender {
+    /// Asks the kernel to send the predecessor's unanswered requests again, if it is able to.
     pub(super) fn resend(self, device: &File) -> io::Result<()> {
         if can_resend(&self.init) {
             resend(device)

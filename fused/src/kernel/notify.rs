@@ -142,6 +142,8 @@ fn notify_entry(ops: &Ops, raw: &File) {
             let is_kept = ops.update_dentry(parent, &name, lost, drop_name, expire_name);
             ops.name_notified(parent, &name, is_kept);
             if ops.take_listed(parent) {
+                // This drops the cached listing.  ENOENT only means that the kernel lacks the
+                // inode.
                 let _ = inval_inode(raw, parent, Some(0..u64::MAX));
             }
         }

@@ -175,6 +175,7 @@ pub(super) fn expire_entry(raw: &File, parent: InodeNo, name: &[u8]) -> io::Resu
     notify_name(raw, parent, name, EXPIRE_ONLY)
 }
 
+/// Sends FUSE_NOTIFY_INVAL_ENTRY for `name` in `parent`.  `flags` is 0 or `EXPIRE_ONLY`.
 fn notify_name(raw: &File, parent: InodeNo, name: &[u8], flags: u32) -> io::Result<()> {
     debug_assert!(is_notifier());
     let mut body = Vec::with_capacity(16 + name.len() + 1);

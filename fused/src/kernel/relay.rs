@@ -90,6 +90,7 @@ struct Relay {
 
 static RELAY: OnceLock<Relay> = OnceLock::new();
 
+/// The `N` bytes at offset `at` of `message`, or zeros if it is too short.
 fn field<const N: usize>(message: &[u8], at: usize) -> [u8; N] {
     let bytes = message.get(at..).and_then(<[u8]>::first_chunk);
     bytes.copied().unwrap_or([0; N])
@@ -118,7 +119,8 @@ fn inherited_requests(inheritance: &Inheritance) -> io::Result<Vec<Vec<u8>>> {
 pub struct Sockets(OwnedFd, OwnedFd);
 
 impl Sockets {
-    /// Call this as root, which may have larger buffers.
+    /// Creates the socket pair, with buffers for the longest message.  Call this as root, which may
+    /// have larger buffers.
     pub fn new() -> io::Result<Sockets> {
         let kind = SockType::SeqPacket;
         let flags = SockFlag::SOCK_CLOEXEC;
@@ -202,6 +204,9 @@ impl Relay {
         before.is_none()
     }
 
+    /// Executes a request that the predecessor has left unanswered, of which `start` was saved.  It
+    /// fails with EIO instead if that is not all of it, or if it is a WRITE, which may have been an
+    /// append.
     fn resend(&self, start: &[u8]) {
         let whole = start.get(..u32::from_ne_bytes(field(start, 0)) as usize);
         if let Some(request) = whole.filter(|_| opcode_of(start) != FUSE_WRITE) {
@@ -214,6 +219,7 @@ impl Relay {
         answer(id_of(start), Err(Errno::EIO));
     }
 
+    /// Sends `request` to fuser.
     fn pass_on(&self, request: &[u8]) -> io::Result<()> {
         (&self.socket).write_all(request)
     }
@@ -251,6 +257,7 @@ impl Relay {
                 continue;
             }
             self.pass_on(request)?;
+            // Wake the "flush" thread.  If the channel is full, a wakeup is already pending.
             let _ = passed_on.try_send(());
             match opcode_of(request) {
                 FUSE_STATFS => pause(),
@@ -261,7 +268,9 @@ impl Relay {
         Ok(())
     }
 
-    /// The caller holds `reply`, because the kernel cannot take concurrent replies.
+    /// Writes one reply to the device, with `RESTART` turned into OpenBSD's ERESTART, and forgets
+    /// its request.  The caller must hold the lock `self.reply`, because the kernel cannot take
+    /// concurrent replies.
     fn write_reply(&self, reply: &mut [u8]) {
         let error = reply.get_mut(ERROR_AT..).and_then(<[u8]>::first_chunk_mut);
         if let Some(error) = error.filter(|it| i32::from_ne_bytes(**it) == -(RESTART as i32)) {
@@ -298,7 +307,8 @@ pub fn flush() {
     }
 }
 
-/// Lets the requests after INIT be executed.  Does nothing on Linux.
+/// Installs the handler for the requests that bypass fuser.  The relay waits for this before it
+/// executes any request after INIT.  Does nothing on Linux.
 pub fn begin(direct: Direct) {
     RELAY.get().map(|relay| relay.direct.set(direct));
 }
@@ -320,11 +330,13 @@ pub fn is_running() -> bool {
     RELAY.get().is_some()
 }
 
+/// Applies `read` to the record of the unanswered request `id`.  None if there is none, as on
+/// Linux.
 fn with_request<T>(id: u64, read: impl FnOnce(&Unanswered) -> T) -> Option<T> {
     lock(&RELAY.get()?.unanswered).get(&id).map(read)
 }
 
-/// Whether request `id` was inherited.
+/// Whether the previous fused had read request `id` and left it unanswered.
 pub fn is_resent(id: u64) -> bool {
     with_request(id, |request| request.is_resent) == Some(true)
 }

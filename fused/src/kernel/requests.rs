@@ -85,6 +85,7 @@ impl Filesystem for Device {
 
     fn forget(&self, req: &Request, ino: INodeNo, nlookup: u64) {
         self.ops.forget_by(req.pid(), inode(ino), nlookup);
+        // FORGET has no reply that would remove it from the unanswered requests on OpenBSD.
         relay::finish(req.request_id().0);
     }
 
@@ -255,6 +256,7 @@ impl Filesystem for Device {
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill: bool, reply: ReplyOpen) {
         let tag = self.tag(req, ino, Class::Open);
+        // The previous fused has already opened the file for this request, so repeat its handle.
         if let Some(fh) = self.inherited_handle(req) {
             return Serial::new(tag, reply)
                 .send(|reply| reply.opened(FileHandle(fh.0), FopenFlags::empty()));
@@ -270,7 +272,8 @@ impl Filesystem for Device {
         self.ops.open(caller, inode(ino), flags.0, reply);
     }
 
-    /// A short buffered read makes the kernel lower its file size, so that is recorded too.
+    /// Handles READ.  One into the page cache goes through `read_pages`, which also records a short
+    /// result, since that makes the kernel lower its file size.
     fn read(
         &self,
         req: &Request,
@@ -388,6 +391,7 @@ impl Filesystem for Device {
         let reply = self.readdir_reply(req, ino, reply);
         let at = file_pos(ino, fh, at);
         let most = readdir_size(&self.ops);
+        // On OpenBSD the relay knows the size of the caller's buffer, which fuser does not pass on.
         let size = relay::dir_size(req.request_id().0).map_or(most, |size| size.min(most));
         let reply = self.ops.interruptible(call(req), reply);
         self.ops.readdir(self.cred(req), at, size, false, reply);
@@ -464,6 +468,7 @@ impl Filesystem for Device {
         });
         let reply = self.ops.interruptible(call(req), reply);
         self.ops.statfs(self.cred(req), inode(ino), reply);
+        // During a handover, this is where a reader stops (handover.rs).  The relay does so itself.
         if !relay::is_running() {
             stop_if_asked();
         }
@@ -609,6 +614,7 @@ impl Filesystem for Device {
         let at = dentry(parent, name);
         let kind = match flags & libc::O_EXCL {
             0 => CallKind::Create,
+            // The previous fused may have created the file, and a repeat would wrongly get EEXIST.
             _ if is_resent(req) => return reply(Err(nix::errno::Errno::EIO)),
             _ => CallKind::Mutation,
         };

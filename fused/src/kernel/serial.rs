@@ -32,6 +32,8 @@ static CLOSED: Mutex<bool> = Mutex::new(false);
 static LOCK_REQUESTS: AtomicUsize = AtomicUsize::new(0);
 static OTHER_REQUESTS: AtomicUsize = AtomicUsize::new(0);
 
+/// The counter of unanswered requests for `class`.  Lock requests have their own, because a
+/// handover need not wait for them.
 fn counter(class: RequestClass) -> &'static AtomicUsize {
     match class {
         RequestClass::Lock => &LOCK_REQUESTS,
@@ -64,6 +66,8 @@ pub struct Serial<R> {
 }
 
 impl<R> Serial<R> {
+    /// Wraps the `reply` of a request that has just arrived.  It counts as unanswered until this is
+    /// dropped.
     pub fn new(tag: Tag, reply: R) -> Serial<R> {
         counter(tag.class).fetch_add(1, Ordering::SeqCst);
         Serial {

@@ -38,9 +38,8 @@ impl Outcome for Statfs {}
 impl Outcome for Option<LockInfo> {}
 
 impl Outcome for AttrOut {
-    /// fused has recorded these attributes as sent, but the kernel never got them and may have any
-    /// older permissions.  So it is assumed to allow everything, and its attributes are
-    /// invalidated.
+    /// The kernel never got these attributes, although fused has recorded them as sent.  It may
+    /// have any older permissions, so they are taken to allow everything, and are invalidated.
     fn discard(self, ops: &Ops) {
         if let Some(cache) = lock(&ops.state).inodes.kernel_cache(self.attr.ino) {
             let mode = 0o777;

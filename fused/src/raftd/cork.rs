@@ -63,6 +63,7 @@ impl RaftdChannel {
         true
     }
 
+    /// Sends the append that is being held back, if there is one.
     pub fn uncork(&self) {
         if lock(&self.corked).is_some() {
             self.send_after_corked(None);

@@ -41,7 +41,9 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Records `msg`, and returns whether it may be sent now.
+    /// Records an outgoing message: keeps a request until its response, or drops a pin for a
+    /// Release.  Returns false if the message must be held back until raftd has resumed the
+    /// connection.
     pub(super) fn admit(&mut self, msg: &FusedToRaftd, payload: &Payload) -> bool {
         let FusedToRaftd::Req { id, cred, ref op } = *msg else {
             return true;
@@ -62,6 +64,8 @@ impl Ledger {
         self.is_resumed || !op.is_held()
     }
 
+    /// Records a message from raftd: forgets the request that it answers, and counts the pin that
+    /// it gives to this mount, if any.
     pub fn note_received(&mut self, msg: &RaftdToFused) {
         match msg {
             RaftdToFused::Orphan { ino } => self.pin(*ino),
@@ -74,6 +78,7 @@ impl Ledger {
         }
     }
 
+    /// Counts one more reference (pin) with which this mount keeps `ino` in existence in raftd.
     pub fn pin(&mut self, ino: InodeNo) {
         *self.pins.entry(ino).or_default() += 1;
     }
@@ -90,7 +95,8 @@ impl Ledger {
         wanted.map(|(id, _)| *id).collect()
     }
 
-    /// Keeps request `id` from being repeated, unless it is too late for that.
+    /// Removes and returns request `id`, so that it is not repeated on a new connection.  None if
+    /// the connection has been resumed, since the request has then been sent.
     pub fn cancel(&mut self, id: ReqId) -> Option<Unanswered> {
         if self.is_resumed {
             None
@@ -99,13 +105,16 @@ impl Ledger {
         }
     }
 
+    /// The number of pins of each inode, to be reported to raftd on a new connection.
     pub(super) fn claims(&self) -> impl Iterator<Item = Claim> + '_ {
         self.pins
             .iter()
             .map(|(ino, count)| Claim::Pinned(*ino, *count))
     }
 
-    /// The Retry messages of the requests that are held, or not held, as `held` selects.
+    /// Builds the Retry messages that repeat unanswered requests on a new connection.  `held`
+    /// selects those with a lasting effect, which wait until raftd has resumed, or else all others.
+    /// A request without a time of first sending gets the present one.
     pub(super) fn retries(
         &mut self,
         held: bool,

@@ -34,6 +34,7 @@ static POOL: Mutex<Pool> = Mutex::new(Pool {
 });
 
 pub fn free_spare_buffers() {
+    // The binding frees the buffers only after the pool is unlocked.
     let _spare = std::mem::take(&mut lock(&POOL).spare);
 }
 
@@ -43,6 +44,7 @@ struct Buffer(Vec<u8>);
 pub(super) struct Payload(Option<Arc<Buffer>>);
 
 impl Payload {
+    /// Copies `data`, into a buffer from the pool if it is large.
     pub(super) fn new(data: &[u8]) -> Payload {
         let mut bytes = Vec::new();
         if data.len() > SMALL_PAYLOAD_MAX {
@@ -63,6 +65,7 @@ impl AsRef<[u8]> for Payload {
 }
 
 impl Drop for Buffer {
+    /// Returns a large buffer to the pool, which shrinks to `IDLE_MAX` once no buffer is in use.
     fn drop(&mut self) {
         if self.0.len() > SMALL_PAYLOAD_MAX {
             let mut pool = lock(&POOL);

@@ -44,7 +44,8 @@ impl Device {
         self.handle_tag(req, inode(ino), None, class)
     }
 
-    /// Like `tag`, for a request that the kernel may send by itself for an open file.
+    /// Like `tag`, for a request on the open file `fh`.  If the kernel has sent it by itself, as
+    /// with writeback, it is counted for the user who has opened the file.
     pub(super) fn handle_tag(
         &self,
         req: &Request,
@@ -110,7 +111,9 @@ impl Device {
         Some(reply)
     }
 
-    /// Runs a mutation that must not be repeated.  If the predecessor may have run it, it fails.
+    /// Calls `run` for a mutation that must not be executed twice.  Fails it instead if the
+    /// previous fused may have executed it, if its path may be outdated (`end_walk`), or if its
+    /// process has lost a lock.
     pub(super) fn once<T: Outcome>(
         &self,
         req: &Request,
@@ -139,8 +142,9 @@ impl Device {
         relay::is_resent(id).then(|| self.ops.inherited_handle(id & !RESENT))?
     }
 
-    /// Begins a request on `ino` that opens a handle.  `publish` gets the result before the kernel
-    /// does, with an ID of the request that stays the same when the kernel sends it again.
+    /// Wraps the `reply` to a request on `ino` that opens a handle.  `publish` gets the result
+    /// before the kernel does, with an ID of the request that stays the same when the kernel sends
+    /// it again.  If the previous fused has opened a handle for this request, that is closed first.
     pub(super) fn opening<T: 'static>(
         &self,
         req: &Request,

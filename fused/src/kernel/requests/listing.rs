@@ -26,6 +26,8 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
 impl Device {
+    /// Returns the callback that answers a READDIR with as many entries as fit in the kernel's
+    /// buffer.
     pub(super) fn readdir_reply(
         &self,
         req: &Request,
@@ -51,7 +53,8 @@ impl Device {
         callback(tag, reply, ReplyDirectory::error, send)
     }
 
-    /// `Ops` has counted a lookup for each entry with attributes; that is undone for unsent ones.
+    /// Returns the callback that answers a READDIRPLUS with as many entries as fit.  `Ops` has
+    /// counted a lookup for each entry with attributes; that is undone for those that do not fit.
     pub(super) fn readdirplus_reply(
         &self,
         req: &Request,

@@ -25,8 +25,9 @@ use common::histogram::RequestClass as Class;
 use fuser::{OpenFlags, ReplyWrite, Request, WriteFlags};
 
 impl Device {
-    /// `mapped` is writeback from the page cache; `kills` says that set-ID bits must be cleared.  A
-    /// failure is recorded, because Linux may try to undo the write with a truncation.
+    /// Decodes a WRITE and passes it to `Ops`.  In the body, `mapped` means writeback from the page
+    /// cache, and `kills` that set-ID bits must be cleared.  A failure is recorded, because Linux
+    /// may try to undo the write with a truncation.
     pub(super) fn start_write(
         &self,
         req: &Request,

@@ -48,8 +48,8 @@ impl Ops {
     }
 
     /// Gives `then` EACCES if outdated permissions of `ino`, which the kernel may have used, grant
-    /// the caller the bits `wanted` and the current ones do not.  raftd is asked only if there are
-    /// such.
+    /// the caller the bits `wanted` and the current ones do not.  raftd is asked for the current
+    /// ones only if outdated ones are on record.
     pub(in crate::ops) fn check_revoked(
         &self,
         mut caller: Caller,

@@ -83,7 +83,8 @@ impl Data {
         self.open_cache.invalidate(ino);
     }
 
-    /// Stops opening any file from the cache, and from caching responses older than log `index`.
+    /// Marks all files in the open cache as changed, and keeps responses from before log `index`
+    /// out of it.
     pub fn invalidate_all(&mut self, index: u64) {
         self.open_cache.invalidate_all(index);
     }

@@ -111,6 +111,10 @@ impl Ops {
         self.prepare_lock(call);
     }
 
+    /// Takes a lock request through the steps that precede raftd.  It waits for the lock lease and
+    /// for the guard of an SQLite database (sqlite.rs) if it needs them, and starts over after each
+    /// wait.  A transaction's lock on an SQLite index is granted here; all others go on to
+    /// `send_lock`.
     fn prepare_lock(&self, mut call: LockCall) {
         let lock_in @ LockIn { ino, fh, owner, .. } = call.lock_in;
         let mut state = lock(&self.state);
@@ -162,6 +166,9 @@ impl Ops {
         self.after_unlocks(ino, Some(owner), serial, send);
     }
 
+    /// Sends the lock request to raftd.  A blocking one has no timeout, and is recorded so that a
+    /// signal can cancel it.  The first attempt of a flock(2) upgrade never blocks
+    /// (`upgrade_by_unlock`).
     fn send_lock(&self, call: LockCall) {
         let LockIn { ino, owner, .. } = call.lock_in;
         let cred = call.caller.cred;
@@ -235,8 +242,9 @@ impl Ops {
         });
     }
 
-    /// With `wait yes`, a grant may be as old as the outage.  The next lease shows that no rival has
-    /// taken the lock since.
+    /// Replies to a lock request that raftd has granted.  With `wait yes`, the grant may date from
+    /// before an outage.  So without a lease the reply waits for the next one, which shows that no
+    /// rival has taken the lock since.
     fn end_grant(&self, call: LockCall, result: Result<(), Errno>) {
         let state = lock(&self.state);
         if self.mount.wait && result.is_ok() && !state.locks.has_lease() {
@@ -326,6 +334,8 @@ impl Ops {
         }
     }
 
+    /// Handles GETLK: replies with a lock that conflicts with `lock_in`, if there is one.  The
+    /// mount itself answers some of SQLite's probes; raftd answers all others.
     pub fn test_lock(&self, cred: Cred, lock_in: LockIn, reply: Reply<Option<LockInfo>>) {
         let op = FsOp::TestLock {
             ino: lock_in.ino,

@@ -27,7 +27,9 @@ use common::lock::{LockKind, LockRange, EXEC_OWNER};
 use common::msg::FsOp;
 
 impl Ops {
-    /// Calls `then` once the file is protected, if `fh` was opened with the `flags` of execve(2).
+    /// If `fh` was opened by execve(2), as its `flags` show, takes the lock that keeps other mounts
+    /// from writing to the program.  Calls `then` afterwards, even if that has failed, and at once
+    /// for any other open.
     pub(in crate::ops) fn protect_program(
         &self,
         (ino, fh): (InodeNo, Fh),

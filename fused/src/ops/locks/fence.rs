@@ -59,6 +59,8 @@ impl Fence {
         }
     }
 
+    /// Whether the handle had a FLUSH so recently that its RELEASE, which ends the fence, may be on
+    /// its way.
     fn may_be_released(&self) -> bool {
         let is_recent = |at: Instant| at.elapsed() < RELEASE_DELAY_MAX;
         self.flushed_at.is_some_and(is_recent)
@@ -69,7 +71,9 @@ impl Fence {
 pub(super) struct Fences(Vec<Fence>);
 
 impl Fences {
-    /// Records a FLUSH of `fh` by `owner`.
+    /// Records a close of `fh` by the lock owner `owner`.  That frees the owner's own process from
+    /// its fence, but the entry stays until the RELEASE, since another process may share the
+    /// descriptor.
     fn flush(&mut self, fh: Fh, owner: u64) {
         for fence in self.0.iter_mut().filter(|fence| fence.of.fh == fh) {
             if fence.of.owner == owner {
@@ -80,13 +84,15 @@ impl Fences {
         }
     }
 
+    /// Ends all fences of `fh`, whose last descriptor has been closed.
     pub(super) fn release(&mut self, fh: Fh) {
         self.0.retain(|fence| fence.of.fh != fh);
     }
 }
 
 impl State {
-    /// Does nothing if the descriptor is closed, so that no RELEASE would end the fence.
+    /// Starts to refuse the changes of a process that has lost a lock.  Does nothing if the
+    /// descriptor is already closed, because no RELEASE would then end the fence.
     pub(in crate::ops) fn add_fence(&mut self, fence: SavedFence) {
         if self.handles.get(fence.fh).is_some() {
             self.locks.fences.0.push(Fence::new(fence));
@@ -101,7 +107,8 @@ impl State {
         others.map(|(_, ino, opener)| (ino, opener))
     }
 
-    /// Fences the processes of an owner that has lost its locks on `ino`.
+    /// Starts to refuse all changes by the processes of `owner`, which has lost its locks on `ino`.
+    /// If those processes are unknown, all processes are refused.
     pub(super) fn fence_holders(&mut self, ino: InodeNo, owner: u64) {
         let owners = &self.locks.owners;
         // Its first request has not been granted yet.
@@ -130,12 +137,15 @@ impl Ops {
         Holder::find(pid, self.processes.as_ref())
     }
 
+    /// Records that the process `holder` has a lock as `owner`, so that it can be fenced if the
+    /// lock is lost.  Processes that have exited are forgotten.
     pub(super) fn add_holder(&self, state: &mut State, ino: InodeNo, owner: u64, holder: Holder) {
         let exists = |known: &Holder| known.exists(self.processes.as_ref());
         state.locks.owners.add_holder(ino, owner, holder, exists);
     }
 
-    /// Handles `LockHolder`, which matters only if the predecessor has not saved the process.
+    /// Handles `LockHolder`, in which raftd names the process that holds a lock.  That is needed
+    /// only if the previous fused has not saved the process.  The mount's own locks have none.
     pub(in crate::ops) fn on_lock_holder(&self, ino: InodeNo, owner: u64, pid: u32) {
         let mut state = lock(&self.state);
         let is_known = state.locks.owners.processes_of(ino, owner).next().is_some();
@@ -144,7 +154,8 @@ impl Ops {
         }
     }
 
-    /// Whether `fence` applies to the process for which `is_holder` is true.
+    /// Whether `fence` refuses the changes of a certain process.  `is_holder` tells whether that
+    /// process is the given holder of the lost lock.  With `fence mount`, every process is refused.
     fn applies(&self, fence: &Fence, is_holder: impl FnOnce(&Holder) -> bool) -> bool {
         self.mount.fence_mount
             || match &fence.of.target {
@@ -158,8 +169,9 @@ impl Ops {
         self.applies(fence, |it| it.has_thread(thread, self.processes.as_ref()))
     }
 
-    /// close(2) returns before its RELEASE is handled, so the caller's next request can overtake that
-    /// on another device reader.  Blocks this one for a moment if a RELEASE may end a fence of `thread`.
+    /// Blocks for up to `RELEASE_DELAY_MAX` while a RELEASE that would end a fence of `thread` may
+    /// be on its way.  close(2) returns before its RELEASE is handled, so the caller's next request
+    /// can overtake that on another device reader, and would be refused.
     pub(in crate::ops) fn await_releases<'a>(
         &'a self,
         mut state: Locked<'a>,
@@ -175,12 +187,14 @@ impl Ops {
         state
     }
 
+    /// Whether the changes of `thread` must be refused, because a lock has been lost.
     pub(in crate::ops) fn is_thread_fenced(&self, state: &State, thread: u32) -> bool {
         let mut fences = state.locks.fences.0.iter();
         fences.any(|fence| self.fences_thread(fence, thread))
     }
 
-    /// Whether a mutation by `thread` must be refused.  Only a device reader may call this.
+    /// Whether a mutation by `thread` must be refused, because a lock has been lost.  It can block
+    /// for a moment (`await_releases`), so only a device reader may call it.
     pub fn is_fenced(&self, thread: u32) -> bool {
         let state = self.await_releases(lock(&self.state), thread);
         self.is_thread_fenced(&state, thread)

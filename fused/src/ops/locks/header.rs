@@ -45,11 +45,13 @@ pub(super) const INDEX_HEADER: usize = 136;
 pub(super) const LOG_HEADER: usize = 32;
 const FRAME_HEADER: u64 = 24;
 
+/// The four bytes at offset `at`, or None if `bytes` is too short.
 fn word(bytes: &[u8], at: usize) -> Option<[u8; 4]> {
     bytes.get(at..)?.first_chunk().copied()
 }
 
-/// Both copies of a header that begins with these 40 bytes.
+/// Completes an index header from its first 40 bytes: appends SQLite's checksum of them, and
+/// repeats the result, since SQLite keeps two copies.
 fn seal(fields: &[u8]) -> Vec<u8> {
     let words = fields.chunks(4).filter_map(|bytes| word(bytes, 0));
     let add =
@@ -60,13 +62,14 @@ fn seal(fields: &[u8]) -> Vec<u8> {
         .repeat(2)
 }
 
-/// What SQLite leaves when it restarts the log: no frames, and a new salt.
+/// The index header that SQLite leaves when it restarts the log: no frames, and a new salt.
 pub(super) fn restarted() -> Vec<u8> {
     let salt = RandomState::new().hash_one(()).to_ne_bytes();
     seal(&[&VERSION.to_ne_bytes()[..], &[0; 8], &[1], &[0; 19], &salt].concat())
 }
 
-/// The offset in the log after the last frame that `index` has.
+/// The offset in the log after the last frame that the header of `index` counts.  None if the
+/// header is too short.
 pub(super) fn indexed_end(index: &[u8]) -> Option<u64> {
     let frames = u32::from_ne_bytes(word(index, 16)?);
     let page = match u16::from_ne_bytes(*index.get(14..)?.first_chunk()?) {
@@ -94,8 +97,10 @@ pub(super) trait OnBytes: FnOnce(&Ops, Result<Vec<u8>, Errno>) + Send + 'static 
 impl<F: FnOnce(&Ops, Result<Vec<u8>, Errno>) + Send + 'static> OnBytes for F {}
 
 impl Ops {
-    /// Passes the new header to `then`: no bytes for an invalid one.  The stored index may be of any
-    /// age, so its claim of a checkpoint counts only if the log has no further frame.
+    /// Chooses the header with which this mount resets its index of the log `wal`, and passes it to
+    /// `then`.  That is `restarted` if the log is empty or fully checkpointed, and otherwise no
+    /// bytes: an invalid header, which makes SQLite rebuild the index.  The stored index may be of
+    /// any age, so its claim of a checkpoint counts only if the log has no further frame.
     pub(super) fn new_header(&self, wal: InodeNo, index: InodeNo, then: impl OnBytes) {
         let end = move |ops: &Ops, is_empty: Result<bool, Errno>| {
             let header = |is_empty: bool| is_empty.then(restarted).unwrap_or_default();

@@ -50,12 +50,14 @@ const KEPT_MAX: usize = 32 << 20;
 pub struct Unwritten(BTreeMap<(InodeNo, u64), (Vec<u8>, Saved)>);
 
 impl Unwritten {
+    /// Keeps `bytes` as the piece of index `ino` at `offset`, in memory and in the saved state.
     pub fn insert(&mut self, ino: InodeNo, offset: u64, bytes: &[u8]) {
         let saved = Fact::IndexBytes { ino, offset, bytes }.save();
         self.0.insert((ino, offset), (bytes.into(), saved));
     }
 
-    /// Replaces older pieces by the pages of a writeback.  False if those exceed the limit.
+    /// Keeps the `pages` of a writeback in memory, in place of the older pieces in that range.
+    /// Returns false if they would exceed `KEPT_MAX`; the older pieces are removed even then.
     fn keep(&mut self, ino: InodeNo, offset: u64, pages: &[u8]) -> bool {
         self.remove(ino, offset..offset + pages.len() as u64);
         let fits = self.0.len() * PIECE + pages.len() <= KEPT_MAX;
@@ -74,13 +76,15 @@ impl Unwritten {
         self.insert(ino, 0, &piece);
     }
 
-    /// The new header of `ino`, if the kernel has yet to read it.  Until then it is a short piece.
+    /// The header that `reset` has stored for `ino`, if the kernel has yet to read it.  Such a
+    /// header is recognized by being shorter than a whole piece.
     pub(super) fn unread_header(&self, ino: InodeNo) -> Option<&[u8]> {
         let (piece, _) = self.0.get(&(ino, 0))?;
         (piece.len() < PIECE).then_some(piece)
     }
 
-    /// Notes a read of the first page.  The kernel sends it only after all writebacks of that page.
+    /// Records that the kernel reads the first page of `ino`: pads a new header to a whole piece,
+    /// which marks it as read.  The kernel sends that READ only after all writebacks of the page.
     pub fn note_first_read(&mut self, ino: InodeNo) {
         if let Some(mut piece) = self.unread_header(ino).map(Vec::from) {
             piece.resize(PIECE, 0);
@@ -110,7 +114,9 @@ impl Unwritten {
 }
 
 impl State {
-    /// Handles the writeback of `pages`, if `ino` is an index.  True if it is not to be stored.
+    /// Handles the writeback of `pages`, if `ino` is an SQLite index: discards them or keeps them
+    /// in memory, as the table at the top of this file says.  Returns true if that completes the
+    /// write, and false if it must be sent to raftd, as for any other file.
     pub(in crate::ops) fn keep_index(&mut self, ino: InodeNo, offset: u64, pages: &[u8]) -> bool {
         let Some(wal) = self.log_of(ino).filter(|wal| self.uses_log(*wal)) else {
             self.locks
@@ -128,8 +134,9 @@ impl State {
             || self.locks.unwritten.keep(ino, offset, pages) && !self.has_guard(wal, Exclusive)
     }
 
-    /// Records that a program writes up to `end`, if `ino` is an index.  The kernel then has that
-    /// size, so a push, which stores a byte in the private index, is not needed.
+    /// Records that a program writes up to offset `end`, if `ino` is an SQLite index.  The kernel
+    /// then knows that size, so `reply_when_mappable` need not push it, which would store a byte in
+    /// the index.
     pub(in crate::ops) fn note_index_write(&mut self, ino: InodeNo, end: u64) {
         let wal = self.sibling(ino, b"-shm", b"-wal");
         let is_index = wal.is_some_and(|wal| self.uses_log(wal));
@@ -148,7 +155,8 @@ impl State {
 }
 
 impl Ops {
-    /// Replies to a GETATTR.  For an index, it waits until the kernel has at least the size in `out`.
+    /// Replies to a GETATTR.  SQLite maps as much of its index as fstat(2) reports, so for an index
+    /// the reply waits until the kernel's file size is at least that in `out`.
     pub(in crate::ops) fn reply_when_mappable(&self, out: AttrOut, reply: Reply<AttrOut>) {
         let Attr { ino, size, .. } = out.attr;
         let mut state = lock(&self.state);

@@ -26,7 +26,8 @@ use common::lock::LockKind::{self, Exclusive, Shared};
 use common::lock::{LockInfo, LockRange};
 
 impl State {
-    /// Whether the mount grants the locks on this `range` of `ino`.
+    /// Whether `range` of `ino` is within the transaction locks of an SQLite index that this mount
+    /// grants itself, without raftd.
     pub(super) fn is_index_lock(&self, ino: InodeNo, range: LockRange) -> bool {
         let is_user = |wal| {
             self.locks
@@ -60,6 +61,9 @@ impl State {
         })
     }
 
+    /// Grants a lock on an SQLite index, which the caller has checked with `index_conflict`.  Every
+    /// lock is recorded in the range for shared locks, and an exclusive one in a second range too
+    /// (`recorded`).
     pub(super) fn lock_index(&mut self, request: &LockIn) {
         let LockIn {
             ino, owner, range, ..
@@ -73,6 +77,7 @@ impl State {
         }
     }
 
+    /// Releases the locks within `range` that `lock_index` has granted to `owner`, of either kind.
     pub(super) fn unlock_index(&mut self, ino: InodeNo, owner: u64, range: LockRange) {
         for kind in [Exclusive, Shared]
             .into_iter()

@@ -25,6 +25,8 @@ use common::lock::EXEC_OWNER;
 use std::time::{Duration, Instant};
 
 impl Locks {
+    /// Whether the lease on this node's locks is still running, so that no rival can have taken
+    /// one.
     pub(super) fn has_lease(&self) -> bool {
         self.lease.as_ref().is_some_and(|it| it.0 > boottime())
     }
@@ -49,8 +51,9 @@ impl State {
             || database.is_some_and(|database| owners.is_locked(database))
     }
 
-    /// Whether a read or write must wait for a lease.  That of an SQLite index need not, since
-    /// SQLite takes a lock before it trusts the index.  A timeout would raise SIGBUS.
+    /// Whether a read or write must wait until the lock lease is renewed.  I/O on an SQLite index
+    /// need not, since SQLite takes a lock before it trusts the index, and a timeout would raise
+    /// SIGBUS.
     pub(in crate::ops) fn awaits_lease(&self, ino: InodeNo, fh: Option<Fh>) -> bool {
         self.is_lock_in_doubt(ino, fh) && !self.is_guarded_index(ino)
     }
@@ -65,14 +68,16 @@ impl Ops {
         state.locks.lease_waiters = waiters;
     }
 
-    /// Whether a lock request that has got `error` is to be repeated once there is a lease.  raftd
-    /// refuses it without a lease.  So does apply, which also ends the waits of a lapsed session.
+    /// Whether a lock request that has failed with `error` is to be repeated once there is a lease,
+    /// which only a mount with `wait yes` does.  Without a lease raftd refuses the request, and so
+    /// does the state machine, which also ends the waits of a session whose lease has lapsed.
     pub(super) fn must_repeat_lock(&self, state: &State, error: FsError) -> bool {
         let has_lapsed = error == FsError::Io && !state.locks.has_lease();
         self.mount.wait && (error == FsError::NoQuorum || has_lapsed)
     }
 
-    /// To be called after news of the lease or the quorum, which arrive in either order.
+    /// Resumes the requests that wait for the lock lease, if there is now both a lease and a
+    /// quorum.  Call it after news of either, since they arrive in any order.
     pub(in crate::ops) fn end_lease_waits(&self) {
         let mut state = lock(&self.state);
         if state.locks.has_lease() && state.quorum {
@@ -82,9 +87,9 @@ impl Ops {
         }
     }
 
-    /// At the end of the lease, fails the waits for locks, and drops the cached pages of locked
-    /// files, so that reads come here.  Later waits in an outage have the mount's timeout.  With
-    /// `wait yes`, so have the present ones.
+    /// Called periodically.  When the lock lease has just ended, drops the cached pages of locked
+    /// files, so that their reads reach fused, and fails the waits for locks.  With `wait yes`
+    /// those waits first get the mount's timeout, as do all waits that begin later in the outage.
     pub(in crate::ops) fn check_lock_lease(&self, mut state: Locked) {
         if !state.locks.has_lease_ended() {
             if state.locks.lease.is_none() {

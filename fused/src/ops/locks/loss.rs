@@ -26,8 +26,10 @@ impl State {
         self.handles.has_writer_with_lost_lock(ino) && !self.locks.owners.is_locked(ino)
     }
 
-    /// Call this when a write fails that its program believes done: an acknowledged one, or the
-    /// writeback of a mapping.  A holder that outlasts an outage must not go on with older data.
+    /// Makes the handles fail that must not go on after a lost write to `ino`: those of its SQLite
+    /// database, and those of a locked file while there is no lease, whose holder would continue
+    /// with older data.  Call this when a write fails that its program believes done: an
+    /// acknowledged one, or the writeback of a mapping.
     pub(in crate::ops) fn on_lost_write(&mut self, ino: InodeNo) {
         self.fail_database(ino);
         if !self.locks.has_lease() && self.locks.owners.is_locked(ino) {

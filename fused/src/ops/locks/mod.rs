@@ -92,7 +92,8 @@ impl Locks {
         self.lease = Some((until, Fact::Lease { until }.save()));
     }
 
-    /// The claims for a new connection to raftd.
+    /// The locks that the mount holds, has requested or has lost, to be reported to raftd on a new
+    /// connection.
     pub(super) fn claims(&self) -> impl Iterator<Item = Claim> + '_ {
         let claim = |&(ino, owner)| Claim::LostLock { ino, owner };
         self.lost.iter().map(claim).chain(self.owners.claims())

@@ -47,6 +47,8 @@ struct OwnerLocks {
 }
 
 impl OwnerLocks {
+    /// Whether the owner has a lock that raftd has granted, and not only ones that the mount grants
+    /// itself on an SQLite index.
     fn is_held_in_raftd(&self) -> bool {
         self.ranges.iter().any(|(r, _)| !r.is_within(&LOCAL))
     }
@@ -101,6 +103,8 @@ impl<W> LockOwners<W> {
         self.last
     }
 
+    /// The record of `owner` on `ino`, created if it is missing.  Also registers `fh` as a handle
+    /// through which the owner has requested a lock.
     fn entry(&mut self, ino: InodeNo, owner: u64, fh: Fh) -> &mut OwnerLocks {
         self.handles.entry(fh).or_default().insert(owner);
         let owned = self.table.entry((ino, owner)).or_default();
@@ -109,7 +113,8 @@ impl<W> LockOwners<W> {
         owned
     }
 
-    /// Records that the owner relies on a lock of `range`.
+    /// Records that the owner holds a lock on `range`, merged with its ranges that overlap or
+    /// adjoin it.
     pub fn add_range(&mut self, ino: InodeNo, owner: u64, range: LockRange) {
         let Some(owned) = self.table.get_mut(&(ino, owner)) else {
             return;
@@ -152,6 +157,7 @@ impl<W> LockOwners<W> {
         owned.flat_map(|owned| owned.processes.iter().map(|(holder, _)| *holder))
     }
 
+    /// Records that the owner no longer holds `range`.  A range that overlaps it is cut or split.
     pub fn remove_range(&mut self, ino: InodeNo, owner: u64, range: LockRange) {
         let Some(owned) = self.table.get_mut(&(ino, owner)) else {
             return;
@@ -167,7 +173,8 @@ impl<W> LockOwners<W> {
         }
     }
 
-    /// The owners to claim on a new connection.  Pending writes need their lock until its unlock.
+    /// The lock owners to report to raftd on a new connection.  That includes those with an unlock
+    /// in progress, because their pending writes still need the lock.
     pub fn claims(&self) -> impl Iterator<Item = Claim> + '_ {
         let unlocking = self.unlocks.iter().flat_map(|(&ino, unlocks)| {
             unlocks.iter().map(move |unlock| {
@@ -200,8 +207,9 @@ impl<W> LockOwners<W> {
         self.entry(ino, owner, fh).may_hold = true;
     }
 
-    /// Ends a request, whose grant `is_reported` to the program or not.  Returns true if the owner
-    /// must be unlocked now, because it holds only locks of which the program does not know.
+    /// Ends a lock request of `owner`.  `is_reported` says whether the program is told that it has
+    /// the lock.  Returns true if the caller must unlock the owner now, because it holds only locks
+    /// of which the program does not know.
     pub fn end_request(&mut self, ino: InodeNo, owner: u64, is_reported: bool) -> bool {
         let Some(owned) = self.table.get_mut(&(ino, owner)) else {
             return false;
@@ -216,7 +224,8 @@ impl<W> LockOwners<W> {
         must_unlock
     }
 
-    /// Makes close release a lock granted after its timeout.  False if the owner has no entry.
+    /// Records that the owner may hold a lock, as after a grant that arrives after its timeout, so
+    /// that a close releases it.  Returns false if the owner has no entry, so that no close would.
     pub fn adopt(&mut self, ino: InodeNo, owner: u64) -> bool {
         let owned = self.table.get_mut(&(ino, owner));
         owned.map(|owned| owned.may_hold = true).is_some()
@@ -267,6 +276,7 @@ impl<W> LockOwners<W> {
         self.table.is_empty()
     }
 
+    /// Whether any owner holds or has requested a lock through `fh`.
     pub fn has_handle(&self, fh: Fh) -> bool {
         self.handles.contains_key(&fh)
     }
@@ -277,6 +287,7 @@ impl<W> LockOwners<W> {
         owned.is_some_and(|owned| owned.ranges.iter().any(|(r, _)| r.overlaps(&range)))
     }
 
+    /// Whether the owner was granted a lock on `ino` that it may still hold.
     pub fn may_hold(&self, ino: InodeNo, owner: u64) -> bool {
         self.table.get(&(ino, owner)).is_some_and(|o| o.may_hold)
     }
@@ -337,11 +348,14 @@ impl<W> LockOwners<W> {
         self.closing.contains_key(&ino)
     }
 
-    /// Records that the closes of `ino` up to `last` have left their handles open.
+    /// Stops expecting a RELEASE for the FLUSHes of `ino` up to serial number `last`: each has
+    /// closed only one of several descriptors.
     pub fn stays_open(&mut self, ino: InodeNo, last: Serial) {
         self.retain_closing(ino, |_, serial| serial > last);
     }
 
+    /// Filters the handles of `ino` whose RELEASE is expected.  `keep` gets each with the serial
+    /// number of its FLUSH.
     fn retain_closing(&mut self, ino: InodeNo, keep: impl Fn(Fh, Serial) -> bool) {
         if let Some(closing) = self.closing.get_mut(&ino) {
             closing.retain(|fh, serial| keep(*fh, *serial));
@@ -351,7 +365,8 @@ impl<W> LockOwners<W> {
         }
     }
 
-    /// Call this before the owner's ranges are removed.
+    /// Records an unlock in progress, and returns its serial number.  Call this before the owner's
+    /// ranges are removed, since it notes whether raftd has granted any.
     pub fn begin_unlock(&mut self, ino: InodeNo, owner: u64) -> Serial {
         let owned = self.table.get(&(ino, owner));
         let was_held = owned.is_some_and(OwnerLocks::is_held_in_raftd);
@@ -393,7 +408,8 @@ impl<W> LockOwners<W> {
         waiters.unwrap_or_default()
     }
 
-    /// The waiters of one unlock of `ino` that began up to `last`, by `owner` or (None) by anyone.
+    /// Finds an unfinished unlock of `ino` with a serial number up to `last`, by `owner` or, with
+    /// None, by anyone.  Returns its list of callbacks, to which the caller can add one.
     pub fn unlock_waiters(
         &mut self,
         ino: InodeNo,

@@ -59,7 +59,8 @@ pub struct Need {
     pub kind: LockKind,
 }
 
-/// The last byte of a guard as the mount records it, so that the saved range gives its kind.
+/// The last byte of the range that the mount records for a guard of this `kind`.  An exclusive
+/// guard is recorded as longer than a shared one, so that the range alone tells the kind.
 pub(super) fn guard_end(kind: LockKind) -> LockRange {
     let end = match kind {
         Shared => LockRange::WAL_GUARD.start,
@@ -68,8 +69,9 @@ pub(super) fn guard_end(kind: LockKind) -> LockRange {
     LockRange::new(end, end)
 }
 
-/// Where the table of owners has the locks within `range` that the mount grants itself: byte N at
-/// `LOCAL` + N, and for an exclusive lock also 128 bytes later.
+/// Translates a lock on `range` of an SQLite index, which the mount grants itself, to the range
+/// under which the table of owners records it.  That table stores no kinds, so byte N is at `LOCAL`
+/// + N, and for an exclusive lock also 128 bytes later.
 pub(super) fn recorded(range: LockRange, kind: LockKind) -> LockRange {
     let base = LOCAL.start + u64::from(kind == Exclusive) * (TRANSACTION.end + 1);
     LockRange::new(base + range.start, base + range.end.min(TRANSACTION.end))
@@ -84,7 +86,8 @@ pub(super) fn blocking_locks(wanted: LockKind, awaits_read: bool) -> LockRange {
 }
 
 impl State {
-    /// The file beside `ino` whose name has the suffix `to` instead of `from`.
+    /// The file in the same directory whose name is that of `ino` with the suffix `from` replaced
+    /// by `to`, such as X-wal for X-shm.  Only names that the kernel has cached are found.
     pub(super) fn sibling(&self, ino: InodeNo, from: &[u8], to: &[u8]) -> Option<InodeNo> {
         self.names.of(ino).find_map(|(parent, name)| {
             let name = [name.strip_suffix(from)?, to].concat();
@@ -92,6 +95,8 @@ impl State {
         })
     }
 
+    /// Whether this mount holds the cluster-wide lock (guard) on the SQLite log `wal`, of at least
+    /// this `kind`.
     pub(super) fn has_guard(&self, wal: InodeNo, kind: LockKind) -> bool {
         self.locks.owners.holds(wal, GUARD_OWNER, guard_end(kind))
     }
@@ -102,7 +107,8 @@ impl State {
         self.locks.owners.holds(wal, GUARD_OWNER, LockRange::WAL)
     }
 
-    /// The open log of which `ino` is the index.
+    /// If `ino` is an SQLite index (X-shm), its log (X-wal), provided that this mount has that
+    /// open.
     pub(super) fn log_of(&self, ino: InodeNo) -> Option<InodeNo> {
         let is_open = |wal: &InodeNo| self.uses_log(*wal) || !self.handles.usable(*wal).is_empty();
         let named = self.sibling(ino, b"-shm", b"-wal").filter(is_open);
@@ -110,7 +116,7 @@ impl State {
         named.or_else(|| Some(*turns.find(|(_, turn)| turn.index == Some(ino))?.0))
     }
 
-    /// The log in use of the database `ino`.
+    /// If `ino` is an SQLite database (X), its log (X-wal), provided that this mount uses that log.
     pub(super) fn log_of_database(&self, ino: InodeNo) -> Option<InodeNo> {
         let turns = self.locks.turns.iter();
         let known = turns.filter_map(|(wal, turn)| (turn.database == Some(ino)).then_some(*wal));
@@ -118,6 +124,8 @@ impl State {
         logs.find(|wal| self.uses_log(*wal))
     }
 
+    /// Whether `ino` is the index (X-shm) of an SQLite log that this mount uses, so that the mount
+    /// has a private copy of it (index.rs).
     pub(super) fn is_guarded_index(&self, ino: InodeNo) -> bool {
         self.log_of(ino).is_some_and(|wal| self.uses_log(wal))
     }
@@ -151,8 +159,9 @@ impl State {
         (self.uses_log(wal) && !self.has_guard(wal, kind)).then_some(Need { wal, kind })
     }
 
-    /// Whether `probe` must not find the connections of other mounts.  A process that cannot write
-    /// the index cannot rebuild it either, but if it finds no connection it keeps one in memory.
+    /// Whether the GETLK `probe`, with which SQLite looks for other connections, must be told that
+    /// there are none, although other mounts may have some.  A process that cannot write the index
+    /// cannot rebuild it either, but if it finds no connection it keeps an index in its own memory.
     pub(super) fn hides_connections(&self, probe: &LockIn) -> bool {
         probe.range == IN_USE
             && !self.handles.has_writer(probe.ino)
@@ -160,7 +169,8 @@ impl State {
             && !self.locks.owners.is_held(probe.ino, IN_USE)
     }
 
-    /// Whether a process may keep `index` in memory.  It reads even checkpointed frames from the log.
+    /// Whether a process has `index` open read-only, and so may keep an index in its own memory
+    /// instead.  Such a process reads even checkpointed frames from the log.
     pub(super) fn has_memory_index(&self, index: InodeNo) -> bool {
         let mut handles = self.handles.usable(index).into_iter();
         handles.any(|fh| self.handles.get(fh).is_some_and(|handle| !handle.write))
@@ -174,7 +184,9 @@ impl State {
             && self.locks.unwritten.unread_header(request.ino).is_some()
     }
 
-    /// If `ino` has a guard, extends it to the handles that have been opened since its request.
+    /// If `ino` is an SQLite log that this mount uses, registers all its usable handles with the
+    /// guard, including those opened since its request.  The guard then lasts until the last is
+    /// closed, and its loss fails them all.
     pub(super) fn extend_guard(&mut self, ino: InodeNo) {
         if self.uses_log(ino) {
             for fh in self.handles.usable(ino) {
@@ -200,7 +212,8 @@ impl State {
         }
     }
 
-    /// Whether `request` would join connections that have failed, and trust their index.
+    /// Whether `request` is that of a new SQLite connection to an index whose existing connections
+    /// have failed.  It must be refused, because it would trust their index.
     pub(super) fn joins_failed(&self, request: &LockIn) -> bool {
         request.range == IN_USE
             && self.locks.owners.holders().into_iter().any(|(ino, owner)| {
@@ -209,6 +222,8 @@ impl State {
             })
     }
 
+    /// Makes all I/O through the open handles of `ino` fail until they are closed, as after a lost
+    /// lock.
     pub(super) fn fail_handles(&mut self, ino: InodeNo) {
         self.extend_guard(ino);
         for fh in self.handles.usable(ino) {

@@ -107,6 +107,8 @@ fn conflict(a: LockKind, b: LockKind) -> bool {
 }
 
 impl State {
+    /// This mount's state for the SQLite log `wal`, created if it is missing.  Also refreshes the
+    /// inodes of the log's index and database from the cached names.
     fn turn(&mut self, wal: InodeNo) -> &mut Turn {
         let index = self.sibling(wal, b"-wal", b"-shm");
         let database = self.sibling(wal, b"-wal", b"");
@@ -116,7 +118,9 @@ impl State {
         turn
     }
 
-    /// Admits a lock `request`, which keeps the guard here until `Ops::end_admission`.
+    /// Decides whether an SQLite lock `request` may proceed under the guard that the mount has now.
+    /// If so, the guard is not given up before `Ops::end_admission`.  Otherwise the error is the
+    /// step to take before trying again: to wait, or to get the guard or reset the index.
     pub(super) fn admit(&mut self, request: &LockIn, Need { wal, kind }: Need) -> Result<(), Step> {
         let has_guard = self.has_guard(wal, kind);
         let owners = &self.locks.owners;
@@ -202,7 +206,9 @@ impl Ops {
         state.turn(wal).waiters.push(id);
     }
 
-    /// Calls `refuse` for a `request` that has not got the guard that it needs.
+    /// Calls `refuse` to fail a lock `request` that has not got the guard that it needs.  If SQLite
+    /// will repeat the request, that is delayed by `RETRY`, so that its limited attempts last
+    /// longer.
     pub(super) fn refuse(&self, request: &LockIn, need: Need, refuse: impl OnResume) {
         let mut state = lock(&self.state);
         if let Some(turn) = state.locks.turns.get_mut(&need.wal) {
@@ -213,7 +219,9 @@ impl Ops {
         self.defer_reply(&mut state, Ticket::until(Instant::now() + delay), refuse);
     }
 
-    /// Takes the shared guard, upgrades it, or only resets the index.
+    /// Takes the next step toward a guard of this `kind` on `wal`: requests the shared guard,
+    /// upgrades it, or only resets the index if the guard suffices.  After an upgrade has met a
+    /// deadlock, a new guard is requested as exclusive at once.
     fn change_guard(
         &self,
         mut state: Locked,
@@ -255,6 +263,8 @@ impl Ops {
         }
     }
 
+    /// Resets this mount's index of the SQLite log `wal`, and records whether that has succeeded.
+    /// `then` gets EIO if the index file is unknown.
     fn reset_turn(&self, mut state: Locked, wal: InodeNo, then: Box<dyn OnResume>) {
         let index = state.turn(wal).index;
         drop(state);
@@ -366,7 +376,8 @@ impl Ops {
         );
     }
 
-    /// Ends the request for a guard, and records `range` if it has succeeded.
+    /// Ends the request for a guard on `ino`, and records `range` as held if `result` is a success.
+    /// Returns `result`, or EAGAIN if the guard was released or lost meanwhile.
     fn record_guard(
         &self,
         ino: InodeNo,
@@ -387,6 +398,8 @@ impl Ops {
         result
     }
 
+    /// Ends a lock request that `State::admit` has let proceed, so that it no longer keeps the
+    /// guard on this mount.
     pub(super) fn end_admission(&self, Need { wal, kind }: Need) {
         let mut state = lock(&self.state);
         let turn = state.turn(wal);
@@ -397,7 +410,8 @@ impl Ops {
         self.review_turn(state, wal);
     }
 
-    /// To be called after an unlock of `ino`, which may have ended a transaction.
+    /// Call this after an unlock of `ino`.  If that is a file of an SQLite database, a transaction
+    /// may have ended, so that a recalled guard can now be given up.
     pub(super) fn note_unlock(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
         let wal = state.log_of(ino).or_else(|| state.log_of_database(ino));
@@ -408,14 +422,18 @@ impl Ops {
         }
     }
 
-    /// Handles `RecallGuard`.  The mount yields even if that takes longer than the other waits.
+    /// Handles `RecallGuard`: another mount waits for a guard of the `wanted` kind on the SQLite
+    /// log `wal`.  This mount gives its own up between two transactions, even if the other has
+    /// stopped waiting by then.
     pub(in crate::ops) fn recall_guard(&self, wal: InodeNo, wanted: LockKind) {
         let mut state = lock(&self.state);
         state.turn(wal).recall = Some((wanted, Instant::now() + WAIT));
         self.review_turn(state, wal);
     }
 
-    /// Yields if that is due, lets the deferred requests try again, and forgets a closed log.
+    /// Does what has become possible for the SQLite log `wal`: gives up a recalled guard if no
+    /// transaction needs it, forgets the log if it is closed, and lets the deferred requests try
+    /// again.  Does nothing while the guard is being changed.
     pub(super) fn review_turn(&self, mut state: Locked, wal: InodeNo) {
         let Some(turn) = state
             .locks
@@ -466,6 +484,9 @@ impl Ops {
         self.after_writes(wal, move |ops| ops.after_writes(database, flush));
     }
 
+    /// Ends `yield_guard`: downgrades the guard to shared if the other mount only wants to read,
+    /// and otherwise unlocks it.  If the log may have frames that the index lacks, the recall is
+    /// handled again as that of a writer.
     fn release_guard(&self, mut state: Locked, wal: InodeNo, index: InodeNo, wanted: LockKind) {
         let has_failed = state.handles.usable(wal).is_empty();
         let is_downgrade = wanted == Shared && state.has_guard(wal, Shared) && !has_failed;

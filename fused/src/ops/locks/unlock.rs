@@ -44,6 +44,8 @@ struct Unlock {
 }
 
 impl Unlock {
+    /// Records an unlock as in progress.  From now on the owner no longer counts as holding
+    /// `range`.
     fn begin(state: &mut Locked, ino: InodeNo, owner: u64, range: LockRange) -> Unlock {
         let serial = state.locks.owners.begin_unlock(ino, owner);
         state.locks.owners.remove_range(ino, owner, range);
@@ -196,8 +198,9 @@ impl Ops {
         }
     }
 
-    /// The wait for timed-out mutations has no deadline.  If there are any, `then` therefore gets
-    /// its own, after which the unlock stays queued.
+    /// Wraps the callback of an unlock.  An unlock waits, without a deadline, for raftd's responses
+    /// to mutations that have timed out.  So if there are any, `then` gets a deadline of its own,
+    /// at which it is called with a timeout while the unlock stays queued.
     fn limit_wait_for_late(&self, then: impl OnResponse) -> Box<dyn OnResponse> {
         let mut state = lock(&self.state);
         if !state.inflight.has_any_late() {

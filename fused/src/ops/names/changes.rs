@@ -32,7 +32,9 @@ impl State {
         }
     }
 
-    /// Records that `request` has not found the name `at`, as of log `index`.
+    /// Records that `request` has not found the name `at`, as of log `index`.  For use under the
+    /// read lease, that is remembered only if the request was sent under it and no later change is
+    /// known.
     pub(super) fn note_missing(&mut self, request: ReqId, at: Dentry, index: u64) {
         self.cache_lookup(at, None, index);
         let Dentry { parent, name } = at;
@@ -141,7 +143,8 @@ impl Ops {
         }
     }
 
-    /// Whether the kernel may have cached a listing of `dir`, which the caller must now invalidate.
+    /// Whether the kernel may have cached a listing of `dir`.  This also records the listing as
+    /// dropped, so after a true result the caller must invalidate it.
     pub fn take_listed(&self, dir: InodeNo) -> bool {
         let mut state = lock(&self.state);
         let listed = state.inodes.get(dir).map(|inode| &mut inode.listed);

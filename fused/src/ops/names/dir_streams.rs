@@ -62,6 +62,7 @@ impl DirStreams {
         self.saved.insert(fh, (opener, saved));
     }
 
+    /// The handle that was opened by the kernel's request with the ID `opener`.
     pub fn opened_by(&self, opener: u64) -> Option<Fh> {
         let mut handles = self.saved.iter();
         handles.find_map(|(fh, (by, _))| (*by == opener).then_some(*fh))
@@ -94,8 +95,9 @@ impl DirStreams {
         }
     }
 
-    /// The last position that stream `fh` may list; it continues at `after`.  Starting or rewinding
-    /// fixes the limit at `last`, the directory's current end.  An unknown handle has none.
+    /// The last position that stream `fh`, which continues at `after`, may list.  A stream that
+    /// starts or is rewound gets `last`, the directory's current end, and keeps that limit from
+    /// then on.  An unknown handle has no limit of its own.
     pub fn end(&mut self, dir: InodeNo, fh: Fh, after: Cookie, last: Cookie) -> Cookie {
         let readers = self.table.get_mut(&dir).map(|l| l.readers.iter_mut());
         match readers.and_then(|mut all| all.find(|(reader, _)| *reader == fh)) {
@@ -106,7 +108,9 @@ impl DirStreams {
     }
 
     /// Whether the kernel may cache a listing that ends at position `last` as complete.  All open
-    /// streams would continue in that cache, so none may have another end; unread ones adopt it.
+    /// streams would continue in that cache, so none may have another end.  A true result also
+    /// records `last` as the end of the cached listing and of the streams that have not been read
+    /// yet.
     pub fn may_cache(&mut self, dir: InodeNo, last: Cookie) -> bool {
         let Some(open_dir) = self.table.get_mut(&dir) else {
             return false;

@@ -76,7 +76,8 @@ impl Ops {
         });
     }
 
-    /// Sends `op` for the pinned file `ino`.  Only a missing ACL is not a failure.
+    /// Sends `op`, one step in opening the existing file `ino`, and passes the response to `next`.
+    /// Any error but that of a missing ACL fails the CREATE instead, and releases the file's pin.
     fn step(
         &self,
         create: Create,
@@ -110,6 +111,8 @@ impl Ops {
         });
     }
 
+    /// Fetches the file's ACL and checks that the caller may open it, which the kernel does not
+    /// check for a file that it takes to be new.  If so, goes on to the next step.
     fn check_permission(&self, create: Create, attr: Attr) {
         let ino = attr.ino;
         let name = ACL_ACCESS.to_vec();
@@ -138,7 +141,9 @@ impl Ops {
         });
     }
 
-    /// Opens the file for a moment, which raftd refuses if another mount executes it.
+    /// Fails the CREATE with ETXTBSY if another mount executes the file, and otherwise goes on to
+    /// truncate it.  To find out, it opens the file for writing for a moment, which raftd then
+    /// refuses.
     fn check_not_running(&self, create: Create, ino: InodeNo) {
         let write = true;
         let looked_up = LookedUp::Pinned;
@@ -199,6 +204,8 @@ impl Ops {
         });
     }
 
+    /// Fails the CREATE with `e`, and releases the pin of the existing file `ino`.  A missing
+    /// permission first gives ESTALE, so that Linux repeats the open and decides itself.
     fn fail_existing(&self, create: Create, ino: InodeNo, e: FsError) {
         self.release_inode(ino);
         let failed = match e {

@@ -61,6 +61,9 @@ pub(super) struct Lookup {
 }
 
 impl Ops {
+    /// Handles LOOKUP.  Linux's lookups for a file handle and those of dfsd's lookup process take
+    /// their own paths.  All others are first checked for a revoked search permission in the
+    /// directory.
     pub fn lookup(&self, caller: Caller, at: Dentry, reply: Reply<EntryOut>) {
         let is_linux = self.cache_mode() == CacheMode::Kernel;
         if is_linux && is_dot(at.name) {
@@ -92,7 +95,8 @@ impl Ops {
         });
     }
 
-    /// A read lease may show that the name is missing.  Everything else goes to raftd.
+    /// Looks a name up for Linux: replies at once if it is invalid, or known to be missing under a
+    /// read lease, and otherwise asks raftd.
     fn begin_lookup(&self, lookup: Lookup) {
         let mut state = lock(&self.state);
         let is_missing = self.is_missing(&mut state, lookup.parent, &lookup.name);
@@ -105,8 +109,9 @@ impl Ops {
         }
     }
 
-    /// Confirms a name that the kernel has `cached`, since a refusal would detach the mounts below.
-    /// Only a stale one with known mounts gets a TTL, which ends when follow.rs moves or drops it.
+    /// Answers a LOOKUP by dfsd's lookup process, or of a stale name with mounts below it, with the
+    /// inode that the kernel has `cached`: a refusal would detach those mounts.  Only a stale name
+    /// with known mounts gets a TTL, which ends when follow.rs moves or drops it.
     fn lookup_to_follow(&self, lookup: Lookup, cached: Option<InodeNo>) {
         let Some(ino) = cached else {
             return self.begin_lookup(lookup);
@@ -215,8 +220,10 @@ impl Ops {
         self.reply_error(lookup, errno(FsError::NotFound));
     }
 
-    /// Fails a lookup that has no result.  Linux would drop a cached name after an error, and detach
-    /// the mounts at and below it.  So the name stays, and the thread's next request fails.
+    /// Handles a lookup that has failed with `e` without showing whether the name exists.  After an
+    /// error Linux would drop a cached name, and detach the mounts at and below it.  So such a name
+    /// is confirmed with attributes that grant nothing, and the thread's next request fails
+    /// instead.
     fn reply_unanswered(&self, lookup: Lookup, e: Errno) {
         let mut state = lock(&self.state);
         let dentry = state.names.dentries.get(lookup.parent, &lookup.name);
@@ -287,7 +294,9 @@ impl Ops {
         }
     }
 
-    /// Whether handles stay valid.  Those of a snapshot would later name a file of another.
+    /// Whether the mount supports file handles, as NFS and open_by_handle_at(2) use them.  A mount
+    /// of snapshots does not: its inode numbers are reused, so a handle could later name a file of
+    /// another snapshot.
     pub fn has_file_handles(&self) -> bool {
         self.mount.snapshots.is_none()
     }

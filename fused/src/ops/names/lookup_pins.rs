@@ -57,7 +57,8 @@ impl Names {
         self.pins.keys().copied()
     }
 
-    /// Takes over a pin.  False if the inode has one already, so that the new one must be released.
+    /// Takes over a reference (pin) that keeps `ino` in existence in raftd.  Returns false if the
+    /// inode has one already: that is renewed, and the caller must release the new one.
     pub(super) fn pin(&mut self, ino: InodeNo) -> bool {
         if self.renew_pin(ino) {
             return false;
@@ -71,7 +72,7 @@ impl Names {
         true
     }
 
-    /// Returns whether `ino` is pinned.
+    /// Restarts the lifetime of the pin of `ino`.  Returns false if there is none.
     pub(super) fn renew_pin(&mut self, ino: InodeNo) -> bool {
         self.pins.get_mut(&ino).map(|pin| pin.age = 0).is_some()
     }
@@ -84,6 +85,7 @@ impl Names {
             .is_some()
     }
 
+    /// Ends a request begun with `begin_pinned_request`.  The pin's lifetime starts again from now.
     pub fn end_pinned_request(&mut self, ino: InodeNo) {
         if let Some(pin) = self.pins.get_mut(&ino) {
             pin.age = 0;
@@ -91,7 +93,8 @@ impl Names {
         }
     }
 
-    /// Returns whether a pin has ended, and must be released.
+    /// Removes the pin of `ino`, unless a request to raftd still relies on it.  Returns true if it
+    /// did, and the caller must then release the pin in raftd.
     pub(super) fn unpin(&mut self, ino: InodeNo) -> bool {
         let is_idle = self.pins.get(&ino).is_some_and(|pin| pin.requests == 0);
         is_idle && self.pins.remove(&ino).is_some()
@@ -125,7 +128,8 @@ impl State {
         has_handle || !is_visible || self.names.dir_streams.is_open(ino)
     }
 
-    /// Returns the pins that have ended.  With `may_cache`, those of cached names last longer.
+    /// Ages the pins of lookups by one sweep, and returns the inodes whose pins have ended and must
+    /// be released.  With `may_cache`, those of cached names last longer.
     pub(in crate::ops) fn sweep_lookup_pins(&mut self, may_cache: bool) -> Vec<InodeNo> {
         self.names.sweep_pins(|ino| match self.inodes.get(ino) {
             _ if self.takeover.is_outage() => Use::Awaited,

@@ -41,12 +41,15 @@ pub struct LookupProcess {
 }
 
 impl LookupProcess {
-    /// Whether the process is there, and not stuck in an earlier lookup.
+    /// Whether the lookup process can be given a path now: it exists, and is not stuck in an
+    /// earlier lookup.
     pub fn takes_path(&self) -> bool {
         self.connection.as_ref().is_some_and(|it| it.is_idle())
     }
 
-    /// Whether a request of `uid` comes from the process, which has the same user as fused.
+    /// Whether a request of `uid` comes from the lookup process.  That has the same user as fused,
+    /// and sends requests only while it has an unanswered path or `is_revalidating` stale names
+    /// (gate.rs).
     pub fn is_caller(&self, uid: u32, is_revalidating: bool) -> bool {
         let is_busy = |it: &Arc<Connection>| is_revalidating || it.is_pending.load(Relaxed);
         self.connection.as_ref().is_some_and(is_busy) && uid == nix::unistd::geteuid().as_raw()
@@ -94,7 +97,8 @@ impl Connection {
         connection
     }
 
-    /// Reads the reach and then the answers, until the process has died.
+    /// The thread that reads from the lookup process until it dies.  The first byte says which
+    /// directories it can reach, and each further one is an answer, which is passed to `answers`.
     fn read_all(&self, answers: &SyncSender<u8>) {
         let mut bytes = std::iter::from_fn(|| {
             let mut byte = [0];
@@ -110,7 +114,8 @@ impl Connection {
         *lock(&self.reach)
     }
 
-    /// Has `path` looked up, and returns the answer if it comes within `timeout`.
+    /// Asks the lookup process to look up `path`, and waits up to `timeout` for its answer.  None
+    /// after that time, and also if the path cannot be sent or an earlier one is still unanswered.
     pub fn ask(&self, path: &[u8], timeout: Duration) -> Option<u8> {
         if path.len() > PATH_LEN_MAX || path.contains(&0) || !self.is_idle() {
             return None;
@@ -120,14 +125,16 @@ impl Connection {
         self.take_answer(timeout)
     }
 
-    /// Has `path` looked up, without an answer.  Does nothing if the socket is full.
+    /// Asks the lookup process to look up `path`, without waiting or getting an answer.  The
+    /// request is dropped if the socket is full.
     pub fn tell(&self, path: &[u8]) {
         if path.len() < PATH_LEN_MAX && !path.contains(&0) {
             let _ = (&self.socket).write(&[&[UNANSWERED], path, b"\0"].concat());
         }
     }
 
-    /// Discards a late answer.
+    /// Whether no request is unanswered.  An answer that has arrived after its timeout is taken and
+    /// discarded here.
     fn is_idle(&self) -> bool {
         !self.is_pending.load(Relaxed) || self.take_answer(Duration::ZERO).is_some()
     }

@@ -91,7 +91,9 @@ impl Names {
         self.dentries.names(ino)
     }
 
-    /// The inode that the lookup process is to find at `at`, unless raftd decides that.
+    /// The inode with which a LOOKUP of `at` by dfsd's lookup process is answered: the one that the
+    /// kernel has under that name, or the directory being moved to that temporary name.  None if
+    /// raftd must be asked.
     fn followed(&mut self, at: Dentry) -> Option<InodeNo> {
         let cached = self.aliased(at).or(self.target(at.parent, at.name));
         // The notifier takes a stale name out of the table before the kernel drops it.  A directory
@@ -100,6 +102,7 @@ impl Names {
         cached.or(self.gates.stale_target(at).filter(|ino| !has_moved(ino)))
     }
 
+    /// The directory that is being moved to the temporary name `at`, if it is one (`Ops::vacate`).
     fn aliased(&self, at: Dentry) -> Option<InodeNo> {
         let alias = self.lookup_process.alias.as_ref();
         alias.filter(|(alias, _)| alias == at.name).map(|it| it.1)
@@ -150,6 +153,8 @@ impl Names {
             .note_arrival(ino, thread, Instant::now());
     }
 
+    /// Records the time of a takeover.  For a while after it, OpenBSD may have directories locked
+    /// for lookups that the previous fused has answered.
     pub fn note_takeover(&mut self) {
         self.open_parents.note_takeover(Instant::now());
     }

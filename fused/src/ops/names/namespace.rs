@@ -39,7 +39,8 @@ const RENAME_WHITEOUT: u32 = 4;
 type Mode = (u32, u32);
 
 impl Ops {
-    /// Sends `op`, which creates a name in `dir`.
+    /// Sends `op`, which creates a file in `dir`, with the group that `find_creator` chooses.  If
+    /// that fails, `then` gets an error response; `Deadlock` becomes the errno `RESTART`.
     fn send_create(&self, caller: Caller, dir: InodeNo, op: FsOp, then: impl OnResponse) {
         self.find_creator(caller, dir, op, |ops, creator, op| {
             let error = match creator {
@@ -198,6 +199,8 @@ impl Ops {
         });
     }
 
+    /// Sends a CREATE to raftd, and opens a handle for the new file.  If another node has created
+    /// the name meanwhile and O_EXCL is not set, that file is opened instead (existing.rs).
     pub(in crate::ops) fn send_create_file(&self, create: Create) {
         let Create {
             caller,
@@ -368,6 +371,7 @@ impl Ops {
             if let Some(cache) = state.inodes.kernel_cache(ino) {
                 cache.created(Instant::now());
             }
+            // Called only to record the data version: a new file has no pages to keep.
             state.may_keep_cache(&out.attr);
             let opened = state.open_handle(ino, flags);
             drop(state);

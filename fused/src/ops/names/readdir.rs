@@ -53,6 +53,8 @@ impl Ops {
         });
     }
 
+    /// Continues `opendir` after the permission check.  The reply has the new handle, and whether
+    /// the kernel may cache the listing.
     fn open_stream(&self, ino: InodeNo, reply: Reply<(Fh, bool)>) {
         let cacheable = lock(&self.state).kernel_caches_listing(ino);
         self.after_inode_notified(ino, Ticket::until(self.deadline()), move |ops, done| {
@@ -60,6 +62,8 @@ impl Ops {
         });
     }
 
+    /// Saves `fh` for a successor.  Call this before the kernel gets it in the reply to request
+    /// `opener`.
     pub fn publish_dir_handle(&self, ino: InodeNo, fh: Fh, opener: u64) {
         lock(&self.state).names.dir_streams.publish(ino, fh, opener);
     }

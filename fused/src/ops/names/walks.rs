@@ -44,6 +44,8 @@ pub struct Walk {
 }
 
 impl Walk {
+    /// Whether, at time `at`, the thread's path counts as resolved without a lease or read barrier,
+    /// so that it may be outdated.
     fn is_unverified(&self, at: Instant) -> bool {
         self.unverified_until.is_some_and(|until| at < until)
     }
@@ -72,6 +74,9 @@ impl Walks {
         }
     }
 
+    /// Starts the record of a new LOOKUP by thread `pid`, and returns it for the caller to fill in.
+    /// Unless a lease or read barrier has verified the lookup, the thread's path counts as
+    /// unverified for `UNVERIFIED_TIME`; a verified one does not end that time.
     pub fn note_lookup(&mut self, pid: u32, is_verified: bool) -> &mut Walk {
         let unverified_until = if is_verified {
             self.get(pid).and_then(|walk| walk.unverified_until)
@@ -90,7 +95,8 @@ impl Walks {
 }
 
 impl State {
-    /// Records that thread `pid` has waited for raftd since `began`.
+    /// Extends the time for which the path of thread `pid` counts as unverified by its wait for
+    /// raftd since `began`, so that a slow response does not let that time run out.
     pub(in crate::ops) fn note_walk_wait(&mut self, pid: u32, began: Instant) {
         let walk = self.names.walks.get(pid);
         if let Some(walk) = walk.filter(|walk| walk.is_unverified(began)) {
@@ -98,7 +104,8 @@ impl State {
         }
     }
 
-    /// The error of the LOOKUP of `ino` that thread `pid` has just had, for its GETATTR.
+    /// Takes the error of a LOOKUP of `ino` that thread `pid` has just made, and that was answered
+    /// with placeholder attributes (`reply_unanswered`).  The thread's GETATTR reports it instead.
     pub(in crate::ops) fn take_lookup_error(&mut self, pid: u32, ino: InodeNo) -> Option<Errno> {
         let walk = self.names.walks.get(pid)?;
         let has_failed = walk.error.is_some() && walk.found == Some(ino);
@@ -115,7 +122,9 @@ impl State {
 }
 
 impl Ops {
-    /// The reply to thread `pid` for a change of a name.  `Stale` gives `last` unless Linux retries.
+    /// Converts the `result` of thread `pid`'s change of a name to an errno.  `Stale` becomes
+    /// ESTALE, which makes Linux walk the path again and repeat the call.  It does so only once, so
+    /// a second `Stale` in a row, or one on OpenBSD, becomes `last`.
     pub(super) fn or_retry<T>(
         &self,
         pid: u32,

@@ -26,6 +26,9 @@ use nix::errno::Errno;
 use std::io;
 
 impl Ops {
+    /// Rebuilds this mount's state from the facts that the previous fused has saved.
+    /// `kernel_caches` is true on Linux.  Facts come in any order, so those that refer to a handle
+    /// or inode are collected and applied afterwards.
     pub fn take_over(&self, inheritance: &Inheritance, kernel_caches: bool) -> io::Result<()> {
         let mut state = lock(&self.state);
         state.takeover.has_reconnected = true;
@@ -151,7 +154,9 @@ impl Ops {
         Ok(())
     }
 
-    /// Call this before the kernel gets `fh` in the reply to its request `opener`.
+    /// Saves `fh` for a successor, with the user who has opened it and, if it can be mapped for
+    /// writing, the process.  Call this before the kernel gets `fh` in the reply to its request
+    /// `opener`.
     pub fn publish_handle(&self, fh: Fh, opener: u64, caller: Caller, flags: i32) {
         let can_map = self.shares_locks() && flags & libc::O_ACCMODE == libc::O_RDWR;
         let mapper = can_map.then(|| holder::process_of(caller.pid, self.processes.as_ref()));

@@ -57,6 +57,8 @@ impl Takeover {
         self.outage.is_some()
     }
 
+    /// During an outage, adds the memory that `op` takes to the total of the requests that are held
+    /// back for raftd.
     pub fn count_held(&mut self, op: &FsOp) {
         if let Some(outage) = &mut self.outage {
             outage.cost += cost(op);
@@ -70,6 +72,8 @@ impl Takeover {
 }
 
 impl State {
+    /// Recomputes the memory of the requests that are held back for raftd, so that those which have
+    /// ended no longer count.
     fn recount_held(&mut self) {
         if let Some(outage) = &mut self.takeover.outage {
             let ops = self.inflight.iter().filter_map(|(_, r)| r.op.as_ref());
@@ -78,6 +82,8 @@ impl State {
     }
 }
 
+/// Begins the outage with which fused starts, and starts the thread that watches the lock lease
+/// and, during an outage, drops the held requests that have timed out.
 pub(in crate::ops) fn start(ops: &Arc<Ops>) {
     ops.begin_outage();
     let ops = ops.clone();
@@ -103,6 +109,7 @@ pub(in crate::ops) fn start(ops: &Arc<Ops>) {
 }
 
 impl Ops {
+    /// Starts to hold back mutations and lock requests, until raftd has resumed a connection.
     pub(in crate::ops) fn begin_outage(&self) {
         self.control.ledger().is_resumed = false;
         let mut state = lock(&self.state);
@@ -116,19 +123,22 @@ impl Ops {
         self.outage_changed.notify_all();
     }
 
+    /// Records whether the parent is waiting for a raftd to start.  Waiting requests can block that
+    /// start, so they are failed once it has taken `LATE_LIMIT`.
     pub fn note_late_raftd(&self, is_late: bool) {
         lock(&self.state).takeover.raftd_late_since = is_late.then(Instant::now);
     }
 
+    /// Sends the requests that were held back, now that raftd has resumed the connection.
     pub(in crate::ops) fn end_outage(&self) {
         lock(&self.state).takeover.outage = None;
         self.control.send_held();
         self.outage_changed.notify_all();
     }
 
-    /// Blocks a device reader while too much is held, so that a restart of raftd fails no write.
-    /// That can delay all requests, so it ends when the outage is as old as the mount's timeout;
-    /// with `wait yes`, only when the call is.
+    /// Blocks the calling device reader while the requests held back for raftd take too much
+    /// memory, so that a restart of raftd fails no write.  That can delay all requests, so it ends
+    /// once the outage has lasted for the mount's timeout; with `wait yes`, once this call has.
     pub(in crate::ops) fn throttle_held<'a>(&self, mut state: Locked<'a>) -> Locked<'a> {
         let call_began = self.mount.wait.then(Instant::now);
         let must_wait = |outage: &Outage| {
@@ -141,8 +151,9 @@ impl Ops {
         state
     }
 
-    /// Ends the timed-out requests that the present connection has not got, as told by `is_unsent`.
-    /// Later ones cannot overtake them: raftd resumes only once they are applied or cannot be.
+    /// Drops the requests that have timed out and were not sent on the present connection, so that
+    /// they are never repeated.  `is_unsent` selects the operations of which that is true.  Later
+    /// requests cannot overtake them: raftd resumes only once they are applied or cannot be.
     pub(in crate::ops) fn cancel_timed_out(&self, is_unsent: fn(&FsOp) -> bool) {
         // An unlock must take effect however late, because no close will repeat it.
         let may_cancel = |op: &FsOp| is_unsent(op) && !matches!(op, FsOp::Unlock { .. });

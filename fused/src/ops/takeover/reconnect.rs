@@ -29,6 +29,8 @@ use std::sync::Arc;
 struct Reconnect(Arc<Ops>, ParentSender);
 
 impl Drop for Reconnect {
+    /// Runs when both readers of the connection have ended: ends the cache lease, begins an outage,
+    /// and asks the parent for new channels.
     fn drop(&mut self) {
         lock(&self.0.state).takeover.has_reconnected = true;
         self.0.end_cache_lease(|_| ());
@@ -38,17 +40,22 @@ impl Drop for Reconnect {
 }
 
 impl State {
+    /// Records which snapshot `slot` means in this mount's inode numbers, so that a restarted raftd
+    /// can be told.
     pub(in crate::ops) fn set_snapshot_slot(&mut self, slot: u16, id: u64) {
         let saved = Fact::SnapshotSlot { slot, id }.save();
         self.takeover.snapshot_slots.insert(slot, (id, saved));
     }
 
+    /// Records the directory that a subtree mount shows, so that a restarted raftd can be told.
     pub(in crate::ops) fn set_root(&mut self, root: MountRoot) {
         // The old directory is gone, and a successor that found both could not tell which is newer.
         self.takeover.root = None;
         self.takeover.root = Some((root, Fact::Root(root).save()));
     }
 
+    /// What a new connection must tell raftd about the state that the mount still relies on: its
+    /// root, the inodes in use, its locks and its snapshot slots.
     fn claims(&self) -> Vec<Claim> {
         let root = self
             .takeover

@@ -25,6 +25,8 @@ use common::msg::FsOp;
 use std::sync::atomic::Ordering;
 
 impl Ops {
+    /// Whether the kernel can be told to look a name up again without dropping it (Linux 6.2 and
+    /// later).
     pub fn can_expire(&self) -> bool {
         self.can_expire.load(Ordering::Relaxed)
     }
@@ -95,13 +97,15 @@ impl Ops {
     }
 
     /// Whether the caller must now drop `name` from the kernel's cache: it is stale, or it is a
-    /// negative dentry that keeps a removed directory alive.
+    /// negative dentry that keeps a removed directory alive.  A stale name is removed from fused's
+    /// table here.
     pub fn take_stale_name(&self, parent: InodeNo, name: &[u8]) -> bool {
         let mut state = lock(&self.state);
         state.names.dentries.take_stale(parent, name) || state.inodes.is_orphan(parent)
     }
 
-    /// Queues an invalidation of each name.  FUSE_NOTIFY_INC_EPOCH would detach mounts.
+    /// Queues an invalidation of every name that the kernel may have cached.  That is done one by
+    /// one, because FUSE_NOTIFY_INC_EPOCH would detach mounts.
     pub(in crate::ops) fn expire_names(&self, state: &mut State) {
         self.expire_gated(state, None);
         for (parent, name) in state.names.dentries.all() {

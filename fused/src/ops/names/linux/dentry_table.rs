@@ -129,6 +129,8 @@ impl Dentries {
         self.put(name, CachedDentry { ino, ..dentry });
     }
 
+    /// Keeps a name that leaves this table in the saved state, among the last `OLD_MAX`.  The
+    /// kernel may not have dropped it yet, so a successor must invalidate it.
     pub fn save_old(&mut self, &(parent, ref name): &Name) {
         self.old.push_back(Fact::OldName { parent, name }.save());
         if self.old.len() > OLD_MAX {
@@ -136,6 +138,7 @@ impl Dentries {
         }
     }
 
+    /// The names under which the kernel may have cached `ino`.
     pub fn names(&self, ino: InodeNo) -> impl Iterator<Item = &Name> {
         let from = self.by_inode.range((ino, (InodeNo(0), Arc::default()))..);
         from.map_while(move |((of, name), _)| (*of == ino).then_some(name))

@@ -45,7 +45,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The kernel has refused to move a dentry, because a local program holds a lock.
 struct Locked;
 
-/// Runs `start`, and waits for the value that it sends.
+/// Runs the asynchronous operation `start` with a deadline of `STEP_TIMEOUT`, and blocks until it
+/// sends a value.  None if it drops the sender instead.
 fn wait_for<T>(start: impl FnOnce(Ticket, mpsc::Sender<T>)) -> Option<T> {
     let (sender, receiver) = mpsc::channel();
     start(Ticket::until(Instant::now() + STEP_TIMEOUT), sender);
@@ -146,8 +147,9 @@ impl Ops {
         })
     }
 
-    /// Gives the old name a TTL, and lets its lookups arrive.  One that fails after the move still
-    /// detaches the mounts, and fused cannot tell it from a new one, which must fail.
+    /// If there are mounts at or below directory `ino`, stops the lookups of its old name before it
+    /// is moved: gives that name a TTL, and pauses for those on their way.  One that failed after
+    /// the move would detach the mounts, and fused cannot tell it from a new one, which must fail.
     fn stop_lookups(&self, ino: InodeNo) {
         if self.find_mount(ino).is_some() {
             self.look_up_cached(ino);
@@ -207,6 +209,8 @@ impl Ops {
         Ok(())
     }
 
+    /// Follows `path` from the root through the names that the kernel has cached, and stops at the
+    /// first one that is missing or stale.
     fn walk_cached(&self, path: &[u8]) -> Walked {
         let state = lock(&self.state);
         let mut at = InodeNo::ROOT;
@@ -244,6 +248,9 @@ impl Ops {
         })
     }
 
+    /// Has the lookup process look up `path`, which makes the kernel move a renamed directory
+    /// there.  Fails only if the kernel has refused that move; a missing process or answer is no
+    /// error.
     fn look_up(&self, path: &[u8]) -> Result<(), Locked> {
         let connection = lock(&self.state).names.lookup_process.connection.clone();
         match connection.and_then(|it| it.ask(path, STEP_TIMEOUT)) {
@@ -271,7 +278,8 @@ impl Ops {
         }
     }
 
-    /// Looks `ino` up by the path at which the kernel has last found it.
+    /// Has the lookup process look `ino` up by the path at which the kernel has last found it.
+    /// This is only an attempt: an unknown path or a failure is ignored.
     fn look_up_cached(&self, ino: InodeNo) {
         let _ = self.cached_path(b".", ino).map(|path| self.look_up(&path));
     }

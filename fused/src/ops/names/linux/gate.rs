@@ -107,20 +107,27 @@ impl Gates {
         self.is_enabled
     }
 
+    /// Whether the attributes of `dir` act as a gate: the kernel may have names with a TTL in it,
+    /// and uses them only while those attributes are valid.
     pub fn is_gate(&self, dir: InodeNo) -> bool {
         self.is_enabled && self.names.is_gate(dir)
     }
 
+    /// For how long raftd's lease is known to guarantee the names in `dir`; zero if it does not.
     pub fn covered(&self, dir: InodeNo) -> Ttl {
         self.covered.get(&dir).copied().unwrap_or_default()
     }
 
+    /// Whether a path walk may pass `dir`: the kernel has no stale name in it and, if it is a gate,
+    /// no file anywhere with outdated permissions.
     fn is_clear(&self, dir: InodeNo) -> bool {
         let has_stale_files = !self.stale_files.is_empty() && self.names.is_gate(dir);
         !has_stale_files && !self.names.has_stale(dir)
     }
 
-    /// The TTL for the attributes of `ino`, whose permissions are `leased` for so long.
+    /// The TTL for the attributes of `ino`, whose permissions the lease guarantees for `leased`.
+    /// If gates are in use, a leased file gets the long TTL, since they protect it.  A directory
+    /// gets none unless it `is_clear`, and a gate no more than the lease covers its names.
     pub fn attr_ttl(&self, ino: InodeNo, is_dir: bool, leased: Ttl) -> Ttl {
         if !is_dir && self.is_enabled && !leased.is_zero() {
             Ttl::after(TTL)
@@ -133,7 +140,9 @@ impl Gates {
         }
     }
 
-    /// Records a reply in which `at` refers to `ino`, and returns the TTL for its `granted` time.
+    /// Records a reply in which `at` refers to `ino`, and returns the name's TTL.  Without gates
+    /// that is the `granted` time.  With them, any grant becomes the long TTL, except in the root
+    /// and where the kernel cannot expire names.
     pub(in crate::ops::names) fn send_name(
         &mut self,
         at: Dentry,
@@ -154,6 +163,7 @@ impl Gates {
         ttl
     }
 
+    /// Records that a reply about the name `at` is sent, which corrects it if it was stale.
     pub(in crate::ops::names) fn note_reply(&mut self, at: Dentry) {
         if !self.names.is_settled() {
             self.names.note_reply(&owned(at));
@@ -178,16 +188,21 @@ impl Gates {
         self.stale_files.insert(file, false);
     }
 
-    /// Whether a change may come without a recall.
+    /// Whether gates are in use but their lease has ended, so that a change may come without raftd
+    /// recalling them first.
     pub fn has_lapsed(&self) -> bool {
         self.is_enabled && self.lease.is_zero()
     }
 
+    /// Whether the lookup process was recently asked to look up a stale name, and may still be at
+    /// it.
     pub(in crate::ops::names) fn is_revalidating(&self) -> bool {
         !self.revalidating.is_zero()
     }
 
-    /// The inode with which a revalidation is to confirm the stale name `at`.
+    /// The inode that the stale name `at` had, with which a LOOKUP by the lookup process is
+    /// answered.  None if the name is not stale or already corrected, or if its inode is unknown,
+    /// for which the root stands.
     pub(in crate::ops::names) fn stale_target(&mut self, at: Dentry) -> Option<InodeNo> {
         let stale = self.names.stale(&owned(at))?;
         Some(stale.ttl.ino).filter(|ino| !stale.is_corrected && *ino != InodeNo::ROOT)
@@ -203,7 +218,9 @@ impl Gates {
         }
     }
 
-    /// Ends the stale `name`, and returns the replies that may now pass.
+    /// Records that the kernel has dropped (`is_dropped`) or expired the stale `name`.  If it was
+    /// the last in its directory, returns the GETATTR replies that wait at gates, so that they
+    /// check again.
     fn release(&mut self, name: &Name, is_dropped: bool) -> Vec<ReqId> {
         if self.names.release(name, is_dropped) && !self.names.has_stale(name.0) {
             std::mem::take(&mut self.waiters)
@@ -255,6 +272,9 @@ impl Ops {
         });
     }
 
+    /// Completes a GETATTR that waits at a closed gate if its directory is clear, and fails it at
+    /// its deadline or, with ESTALE, after `PATIENCE` without progress.  Otherwise checks again
+    /// after `POLL`, and has the lookup process look up the stale names if the notifier is stuck.
     fn check_gate(&self, mut waiter: Waiter) {
         let mut guard = lock(&self.state);
         let now = Instant::now();
@@ -319,7 +339,9 @@ impl Ops {
         }
     }
 
-    /// Handles a GETATTR of `ino` by the lookup process.  Fails if that is to repeat its step.
+    /// Handles a GETATTR of `ino` by the lookup process, which proves that the name in its previous
+    /// reply has expired.  Its first GETATTR of a directory with stale names fails with ESTALE, so
+    /// that Linux repeats that step of the path with a LOOKUP (rule 4 above).
     pub(in crate::ops) fn note_lookup_getattr(
         &self,
         Caller { pid, .. }: Caller,
@@ -372,7 +394,8 @@ impl Ops {
         self.resume_replies(passed);
     }
 
-    /// Records that the kernel has invalidated the attributes of `ino`.
+    /// Records that the kernel has invalidated the attributes of `ino`.  If the gates were waiting
+    /// only for that, the GETATTRs at them resume.
     pub fn file_notified(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
         let gates = &mut state.names.gates;

@@ -42,7 +42,8 @@ impl NameTtl {
         }
     }
 
-    /// For a name that a call has used, so that the kernel has processed the reply.
+    /// This TTL with its reply no longer counted as in flight.  Use it for a name that a call has
+    /// used, which shows that the kernel has processed the reply.
     pub fn settled(self) -> NameTtl {
         let in_flight = Ttl::ZERO;
         NameTtl { in_flight, ..self }
@@ -52,6 +53,8 @@ impl NameTtl {
         self.end.is_zero()
     }
 
+    /// Whether the kernel may not yet have processed the reply that gave this TTL.  That reply
+    /// would undo an expiry of the name.
     pub fn is_in_flight(&self) -> bool {
         !self.in_flight.is_zero()
     }
@@ -68,10 +71,12 @@ pub struct StaleName {
     pub thread: Option<u32>,
 }
 
+/// The range of keys that begins at the first name in `dir`.  It also covers all later directories.
 fn from(dir: InodeNo) -> RangeFrom<Name> {
     (dir, Arc::default())..
 }
 
+/// The entries of `map` for the names in `dir`.
 fn within<V>(map: &BTreeMap<Name, V>, dir: InodeNo) -> impl Iterator<Item = (&Name, &V)> {
     map.range(from(dir))
         .take_while(move |(name, _)| name.0 == dir)
@@ -105,6 +110,7 @@ impl GateTable {
         within(&self.stale, dir).next().is_some()
     }
 
+    /// Whether no directory has a stale name.
     pub fn is_settled(&self) -> bool {
         self.stale.is_empty()
     }
@@ -136,7 +142,8 @@ impl GateTable {
         remove_within(&mut self.stale, dir);
     }
 
-    /// Marks `name` as stale.  False if it has no TTL.
+    /// Marks `name` as changed although the kernel may still use it.  Returns false if it has no
+    /// running TTL, so that the kernel looks it up again anyway.
     pub fn set_stale(&mut self, name: Name) -> bool {
         let Some(ttl) = self.valid.remove(&name).filter(|ttl| !ttl.has_ended()) else {
             return false;
@@ -193,8 +200,8 @@ impl GateTable {
         true
     }
 
-    /// The first `count` stale names of `dir`.  Releases those that have ended by themselves: by their
-    /// TTL, or because the kernel no longer `has` their inode.
+    /// The first `count` stale names of `dir`.  On the way, removes those that the kernel can no
+    /// longer use: their TTL has ended, or `has` says that the kernel has forgotten their inode.
     pub fn first_stale(
         &mut self,
         dir: InodeNo,

@@ -36,7 +36,8 @@ impl State {
         }
     }
 
-    /// Records the grant that has come with the attributes of the directory `dir`.
+    /// Records how long raftd's grant, which has come with the attributes of `dir`, guarantees both
+    /// the names in that directory and its permissions.
     pub(in crate::ops) fn note_gate_grant(&mut self, dir: InodeNo, cache: CacheGrant) {
         let gates = &mut self.names.gates;
         let ttl = Ttl::until(cache.names.min(cache.access));
@@ -75,7 +76,9 @@ impl Ops {
         gates.lease = Ttl::until(until);
     }
 
-    /// Extends the `ttl` in the reply to a GETATTR of `dir`, if its grant allows that.
+    /// Returns the TTL for the reply to a GETATTR of `dir`: the long one if raftd's `grant` lasts
+    /// until it is recalled, and otherwise `ttl`.  With the long one, `dir` is recorded as an open
+    /// gate, which must be closed before the lease ends.
     pub(in crate::ops) fn open_gate(
         &self,
         state: &mut State,
@@ -95,7 +98,8 @@ impl Ops {
         Ttl::after(TTL)
     }
 
-    /// Closes the gates whose TTL outlasts the lease, and returns them.
+    /// Queues an invalidation of the attributes of each directory whose TTL outlasts the lease.
+    /// Returns those for which one is now queued, so that the caller can wait for them.
     fn close_gates(&self, state: &mut State) -> Vec<InodeNo> {
         let mut open = Vec::from_iter(std::mem::take(&mut state.names.gates.open));
         open.retain(|dir| self.close_attrs(state, *dir));
@@ -112,7 +116,8 @@ impl Ops {
         self.after_all_notified(closed, then);
     }
 
-    /// Has the kernel's attributes of `ino` invalidated.  False if it is known to have none.
+    /// Queues an invalidation of the attributes of `ino`, if the kernel may have cached any.
+    /// Returns whether one is queued now, by this call or an earlier one.
     pub(in crate::ops) fn close_attrs(&self, state: &mut State, ino: InodeNo) -> bool {
         let has_attrs = state
             .inodes
@@ -124,7 +129,9 @@ impl Ops {
         self.invalidations.is_queued(ino)
     }
 
-    /// Handles Recall.
+    /// Handles Recall, which raftd sends before a change.  It ends the grants for the names in the
+    /// directories `names` and for the permissions of the inodes `access`, both given as ranges of
+    /// inode numbers.  Answers Recalled once the kernel has dropped the affected attributes.
     pub(in crate::ops) fn recall(&self, names: &[Range<u64>], access: &[Range<u64>], number: u64) {
         let mut state = lock(&self.state);
         let mut closed = Vec::new();

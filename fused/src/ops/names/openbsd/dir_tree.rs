@@ -51,11 +51,14 @@ pub struct Link {
 }
 
 impl Link {
-    /// The finder, if it may still wait for the vnode.
+    /// The thread that last looked the directory up in this parent, if it has sent no request for
+    /// the directory since.  It may then still hold the parent's lock and wait for the vnode.
     pub fn waiting_finder(&self) -> Option<Finder> {
         self.finder.filter(|finder| !finder.has_arrived)
     }
 
+    /// Whether `thread` has looked the directory up in this parent, and has sent no request for it
+    /// since.
     fn awaits(&self, thread: u32) -> bool {
         self.waiting_finder().is_some_and(|f| f.thread == thread)
     }
@@ -73,6 +76,7 @@ struct Dir {
 }
 
 impl Dir {
+    /// Stores each possible parent of this directory, `ino`, in the saved state for a successor.
     fn save(&mut self, ino: InodeNo) {
         let known = self.is_known;
         let new = !self.has_vnode;
@@ -107,6 +111,7 @@ pub struct DirTree {
 }
 
 impl DirTree {
+    /// Whether `ino` is a directory with a recorded parent, which excludes the root.
     pub fn contains(&self, ino: InodeNo) -> bool {
         !self.links(ino).is_empty()
     }
@@ -115,6 +120,7 @@ impl DirTree {
         self.dirs.keys().copied()
     }
 
+    /// The parents to which ".." in `ino` may lead, the newest last.
     pub fn links(&self, ino: InodeNo) -> &[Link] {
         self.dirs.get(&ino).map_or(&[], |dir| &dir.links)
     }
@@ -134,6 +140,7 @@ impl DirTree {
         std::iter::successors(Some(ino), |at| self.parent(*at)).take(self.dirs.len() + 1)
     }
 
+    /// Whether the recorded parents of `ino` lead up to the root.
     pub fn has_path(&self, ino: InodeNo) -> bool {
         self.upward(ino).any(|at| at == InodeNo::ROOT)
     }
@@ -201,7 +208,8 @@ impl DirTree {
         held.contains(&ino)
     }
 
-    /// Records a GETATTR of `thread`.
+    /// Records a GETATTR of `ino` by `thread`, and returns whether the vnode existed before, or
+    /// else how the kernel has come to create it.
     pub fn note_getattr(&mut self, ino: InodeNo, thread: u32, now: Instant) -> Vnode {
         let Some(dir) = self.dirs.get_mut(&ino).filter(|dir| !dir.links.is_empty()) else {
             return Vnode::Existing;
@@ -218,7 +226,9 @@ impl DirTree {
         vnode
     }
 
-    /// Records a request which shows that the lookup of `ino` by `thread` is complete.
+    /// Records a request which shows that the lookup of `ino` by `thread` is complete.  The kernel
+    /// has then stored that thread's parent for "..", so older parents are dropped, unless a recent
+    /// lookup through them may still complete.
     pub fn note_arrival(&mut self, ino: InodeNo, thread: u32, now: Instant) {
         let Some(dir) = self.dirs.get_mut(&ino) else {
             return;
@@ -254,7 +264,8 @@ impl DirTree {
         self.unlink(links);
     }
 
-    /// Returns the links of `ino` if it has been removed.
+    /// Removes `ino` if the kernel has forgotten it and it is no recorded directory's parent.
+    /// Returns its links to its own parents, which the caller must pass to `unlink`.
     fn remove_if_unused(&mut self, ino: InodeNo) -> Vec<Link> {
         let is_unused = |dir: &Dir| !dir.is_known && !dir.has_vnode && dir.children == 0;
         if self.dirs.get(&ino).is_some_and(is_unused) {

@@ -72,6 +72,8 @@ impl Ops {
         }
     }
 
+    /// Gives the lookup process its next directory to open or close, and sends the GETATTR replies
+    /// that need wait no longer.  Wakes the timer thread if work remains.
     fn advance_parents(&self, mut state: Locked) {
         let ready = state.names.open_parents.advance(Instant::now());
         if state.names.open_parents.is_busy() {
@@ -81,7 +83,9 @@ impl Ops {
         self.resume_replies(ready);
     }
 
-    /// Records a GETATTR.  Returns whether `ino` is a directory, and whether ".." may follow.
+    /// Records a GETATTR of `ino` by `thread`, and warns if it shows that the kernel has locked the
+    /// vnode for good.  Returns whether `ino` is a directory other than the root, and whether the
+    /// kernel may resolve ".." in it next, so that its parent must be open.
     pub(in crate::ops) fn note_vnode(
         &self,
         state: &mut State,
@@ -136,7 +140,9 @@ impl Ops {
         self.advance_parents(state);
     }
 
-    /// Why the mount seems to hang.  A directory is locked for at most two requests at a time.
+    /// Why the mount seems to hang, if it does: the kernel has locked a vnode for good, or the
+    /// lookup process is stuck.  That may take two timeouts, since a directory is locked for at
+    /// most two requests at a time.
     pub(in crate::ops) fn hang(&self) -> Option<Hang> {
         let parents = &lock(&self.state).names.open_parents;
         let is_stuck = parents.blocked_for(Instant::now()) > 2 * self.mount.timeout;
@@ -158,7 +164,8 @@ impl Ops {
         Ok(())
     }
 
-    /// Records that thread `pid` is about to be sent `attr` for a name in `parent`.
+    /// Records on OpenBSD that thread `pid` is about to be sent the directory `attr` as an entry of
+    /// `parent`, to which its ".." will then lead.  Does nothing for other files, or on Linux.
     pub(in crate::ops) fn note_parent(&self, pid: u32, parent: InodeNo, attr: &Attr) {
         if !attr.is_dir() {
             return;

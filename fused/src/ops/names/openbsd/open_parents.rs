@@ -129,6 +129,7 @@ impl OpenParents {
         }
     }
 
+    /// A duplicate of the socket to the lookup process, if there is one.
     pub fn lookups(&self) -> Option<File> {
         self.lookups.as_ref()?.try_clone().ok()
     }
@@ -137,25 +138,32 @@ impl OpenParents {
         self.taken_over_at = Some(now);
     }
 
-    /// Records that the kernel has created the vnode of `ino` without a type.
+    /// Records that the kernel has created the vnode of `ino` without a type, and so has locked it
+    /// for good.  Such a directory is called lost.
     pub fn note_lost(&mut self, ino: InodeNo) {
         self.lost.insert(ino, Fact::LostVnode { ino }.save());
     }
 
+    /// Whether the kernel has locked the vnode of any directory for good.
     pub fn has_lost(&self) -> bool {
         !self.lost.is_empty()
     }
 
+    /// Whether the kernel has locked the vnode of `ino` for good, so that no call may wait for it.
     pub fn is_lost(&self, ino: InodeNo) -> bool {
         self.lost.contains_key(&ino)
     }
 
-    /// Whether ".." can lead from `ino` to a lost directory, or its parent be opened only through one.
+    /// Whether any possible parent of `ino`, or an ancestor of that, has a vnode that is locked for
+    /// good.  Then ".." could lead to that directory, or the parent could be opened only through
+    /// it.
     pub fn is_below_lost(&self, ino: InodeNo) -> bool {
         let is_cut_off = |link: &Link| self.tree.upward(link.parent).any(|at| self.is_lost(at));
         self.has_lost() && self.tree.links(ino).iter().any(is_cut_off)
     }
 
+    /// Whether there are jobs to do or open directories to close, so that the timer must keep
+    /// running.
     pub fn is_busy(&self) -> bool {
         !self.jobs.is_empty() || !self.open.is_empty()
     }
@@ -187,13 +195,16 @@ impl OpenParents {
         }
     }
 
+    /// Counts one more `TICK` in which the lookup process has shown no progress in its open(2).
     pub fn tick(&mut self) {
         if let Some(ticks) = self.opening.as_mut().and_then(|it| it.quiet_ticks.as_mut()) {
             *ticks = ticks.saturating_add(1);
         }
     }
 
-    /// Whether `getattr` may succeed now.  If so, its reply must follow at once.
+    /// Whether `getattr` may succeed now, because the vnode of each possible parent is in use, so
+    /// that ".." is safe.  If so, the open parents are marked as just used, which keeps them open
+    /// for a while, and the reply must follow at once.
     pub fn admit(&mut self, getattr: Getattr, now: Instant) -> bool {
         let links = self.tree.links(getattr.ino);
         let is_in_use = |link: &Link| {
@@ -211,7 +222,10 @@ impl OpenParents {
         true
     }
 
-    /// Whether a finder has the parent locked until `getattr` is answered.
+    /// Whether a thread is taken to hold the lock of `link.parent` until `getattr` is answered,
+    /// which keeps that vnode in use.  fused cannot see locks.  It infers this when a thread that
+    /// has looked up the child may still be in that call, and the lookup process is stuck at or
+    /// above the parent.
     fn is_locked(&self, link: &Link, getattr: Getattr, now: Instant) -> bool {
         let may_hold = link.finder.is_some_and(|finder| {
             let is_own = finder.thread == getattr.thread && getattr.began < finder.at + CALL_TIME;
@@ -258,14 +272,17 @@ impl OpenParents {
         }
     }
 
-    /// Has the root opened, unless the lookup process is at work anyway.
+    /// Has the lookup process open the root, to find out whether that can still be locked, unless
+    /// the process is at work anyway.
     pub fn probe(&mut self, now: Instant) {
         if self.opening.is_none() {
             self.send_open(InodeNo::ROOT, InodeNo::ROOT, now);
         }
     }
 
-    /// Records the answer of the lookup process.
+    /// Records the answer of the lookup process to the pending open; `is_open` says whether it has
+    /// succeeded.  After a failure the next open waits for a `TICK`.  A directory that nothing
+    /// needs is closed again at once.
     pub fn opened(&mut self, is_open: bool, now: Instant) {
         let Some(Opening { dir, .. }) = self.opening.take() else {
             return;
@@ -311,6 +328,9 @@ impl OpenParents {
         ready
     }
 
+    /// Asks the lookup process to open the next directory on the way to the current job's goal.
+    /// When there is none, plans the steps for the next job; jobs that still need a parent opened
+    /// go to the back of the queue.
     fn open_next(&mut self, now: Instant) {
         for _ in 0..=self.jobs.len() {
             if let Some(dir) = self.steps.pop() {
@@ -344,7 +364,8 @@ impl OpenParents {
         is_open(dir) && self.tree.parent(dir).is_none_or(is_open)
     }
 
-    /// The first directories to open on the way to `dir`, from the bottom up.
+    /// The directories that must still be opened to reach `dir`, the topmost last, since they are
+    /// popped.  Only the topmost `STEPS_MAX` are returned.
     fn steps_to(&self, dir: InodeNo) -> Vec<InodeNo> {
         let upward = self
             .tree
@@ -354,8 +375,9 @@ impl OpenParents {
         steps.split_off(steps.len().saturating_sub(STEPS_MAX))
     }
 
-    /// At the limit, closes the directory that was used longest ago, unless entering `parent` needs
-    /// it.  False if callers may still need all of them.
+    /// Returns whether another directory can be opened in `parent`.  At `OPEN_MAX`, it first closes
+    /// the least recently used one that neither this open nor a recent reply needs, and fails if
+    /// there is none.
     fn make_room(&mut self, parent: InodeNo, now: Instant) -> bool {
         if self.open.len() < OPEN_MAX {
             return true;
@@ -370,11 +392,13 @@ impl OpenParents {
         oldest.map(|ino| self.close(ino)).is_some()
     }
 
-    /// Keeps the ancestors of the directories in use, or each step up would start from the root
-    /// again.  The root is closed last, because nothing shows when the kernel reclaims its vnode.
+    /// Closes the directories that have been unused for `IDLE`.  The ancestors of those in use stay
+    /// open, or each step up would start from the root again.  The root is closed last, because
+    /// nothing shows when the kernel reclaims its vnode.
     fn close_idle(&mut self, now: Instant) {
         let mut needed = HashSet::new();
         for (ino, _) in self.open.iter().filter(|(_, dir)| now < dir.used_at + IDLE) {
+            // `all` stops at the first ancestor that is in the set already.
             self.tree.upward(*ino).all(|at| needed.insert(at));
         }
         let is_last = self.open.len() == 1;
@@ -402,7 +426,9 @@ impl OpenParents {
         self.send(Request::Open { parent, dir });
     }
 
-    /// The socket holds all that can be unread.  If the process has died, its reader notices.
+    /// Writes `request` to the lookup process.  Errors are ignored: the socket has room for all
+    /// requests that can be unread, and if the process has died, the thread that reads from it
+    /// notices.
     fn send(&self, request: Request) {
         if let Some(mut lookups) = self.lookups.as_ref() {
             let _ = lookups.write_all(&request.encode());

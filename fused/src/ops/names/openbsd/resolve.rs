@@ -32,6 +32,7 @@ use nix::errno::Errno;
 use std::time::Instant;
 
 impl State {
+    /// The attributes of the inode at `at`, if fused has cached both the name and the attributes.
     pub(in crate::ops::names) fn cached_name(&mut self, at: Dentry) -> Option<Attr> {
         let ino = self.names.name_cache.get(at.parent, at.name)?;
         self.cached_attr(ino)
@@ -39,6 +40,9 @@ impl State {
 }
 
 impl Ops {
+    /// Handles LOOKUP on OpenBSD.  It replies without a request for the directory that the lookup
+    /// process is opening, and for a name that is cached or known to be missing under a lease.  All
+    /// others go to `request_name`.
     pub(in crate::ops::names) fn resolve(&self, lookup: Lookup) {
         let caller = lookup.caller;
         let at = Dentry::new(lookup.parent, &lookup.name);
@@ -66,7 +70,9 @@ impl Ops {
         self.request_name(lookup, has_barrier, self.deadline());
     }
 
-    /// The attributes of a cached name that is current and pinned.  A `dirty` mount needs no lease.
+    /// The attributes for `at`, if its LOOKUP can be answered from the cache: a read lease covers
+    /// it, which a `dirty` mount does not need, and the inode is pinned.  If so, this renews the
+    /// pin and records the lookup for thread `pid`.
     fn leased_name(&self, state: &mut State, pid: u32, at: Dentry) -> Option<Attr> {
         let attr = state.cached_name(at)?;
         let lease = state.read_lease.as_ref();
@@ -81,7 +87,9 @@ impl Ops {
         Some(attr)
     }
 
-    /// Without a barrier, as in snapshots, which never change, the cache or the local state decides.
+    /// Asks raftd for a name.  With `has_barrier` the result is current, and its inode is pinned.
+    /// Without, as in snapshots, which never change, or for lack of a quorum, the cache or raftd's
+    /// local state decides.
     fn request_name(&self, lookup: Lookup, has_barrier: bool, deadline: Instant) {
         let pid = lookup.caller.pid;
         let parent = lookup.parent;
