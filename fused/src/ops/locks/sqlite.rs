@@ -70,8 +70,8 @@ pub(super) fn guard_end(kind: LockKind) -> LockRange {
 }
 
 /// Translates a lock on `range` of an SQLite index, which the mount grants itself, to the range
-/// under which the table of owners records it.  That table stores no kinds, so byte N is at `LOCAL`
-/// + N, and for an exclusive lock also 128 bytes later.
+/// under which the table of owners records it.  That table stores no kinds, so byte N is at offset
+/// N in `LOCAL`, and for an exclusive lock also 128 bytes later.
 pub(super) fn recorded(range: LockRange, kind: LockKind) -> LockRange {
     let base = LOCAL.start + u64::from(kind == Exclusive) * (TRANSACTION.end + 1);
     LockRange::new(base + range.start, base + range.end.min(TRANSACTION.end))
