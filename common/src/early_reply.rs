@@ -65,6 +65,8 @@ pub struct WriteFacts {
 }
 
 impl WriteFacts {
+    /// Decides when write(2) returns for this write.  It returns before the write is applied only
+    /// if the program needs nothing from the result, and the write is unlikely to fail or lag.
     pub fn returns(&self) -> Returns {
         if self.sync {
             return Returns::WhenApplied;

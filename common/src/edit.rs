@@ -85,6 +85,7 @@ impl<'a> Edit<'a> {
         self.removes_names() && !matches!(self, Unlink(_))
     }
 
+    /// The directory and name of the new inode, if the edit creates one with a name.
     pub fn created(self) -> Option<Name<'a>> {
         self.names().find(|_| matches!(self, Create(_)))
     }
@@ -111,6 +112,7 @@ impl<'a> Edit<'a> {
         Some(dir).into_iter().chain(self.dirs())
     }
 
+    /// The existing inode whose data or attributes the edit changes, and the part that changes.
     pub fn part(self) -> Option<(InodeNo, Part<'a>)> {
         let Inode(ino, part) = self else { return None };
         Some((ino, part))
@@ -124,6 +126,7 @@ impl<'a> Edit<'a> {
         }
     }
 
+    /// The inode whose data or attributes the edit changes, if the changed part `is_wanted`.
     fn inode_if(self, is_wanted: impl FnOnce(Part) -> bool) -> Option<InodeNo> {
         let (ino, part) = self.part()?;
         is_wanted(part).then_some(ino)
@@ -143,6 +146,7 @@ impl<'a> Edit<'a> {
         })
     }
 
+    /// The file whose data or size the edit changes.
     fn changed_data(self) -> Option<InodeNo> {
         self.inode_if(|part| match part {
             Part::Range(_) | Part::Payload(_) => true,
@@ -151,11 +155,14 @@ impl<'a> Edit<'a> {
         })
     }
 
-    /// Whether it may change all extents of a file.
+    /// Whether the edit may change any number of extents of a file, as a truncation or fallocate(2)
+    /// can.  A write changes only as much as it carries.
     pub fn is_long(self) -> bool {
         self.changed_data().is_some() && !matches!(self, Inode(_, Part::Payload(_)))
     }
 
+    /// The file on which a lost lock forbids this edit: the file whose data it changes, or the
+    /// SQLite database whose write-ahead log or index it removes.
     pub fn fence(self) -> Option<Fence<'a>> {
         if let Unlink((dir, name)) = self {
             return Some(Fence::Database((dir, database_of(name)?)));

@@ -46,6 +46,8 @@ impl Histogram {
         }
     }
 
+    /// Counts a duration in the first bucket whose upper bound it does not exceed.  The bounds
+    /// double, so the bucket is found by a binary logarithm.
     pub fn record(&self, took: Duration) {
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         let multiple = nanos.saturating_sub(1) / FIRST_BOUND_NANOS;

@@ -139,6 +139,7 @@ impl<M: Message> Imsg<M> {
         self.fd.take().ok_or(ImsgError::FdMissing { name })
     }
 
+    /// The raw bytes, such as file data, that follow the encoded message in its frame.
     pub fn bulk(&self) -> &[u8] {
         self.frame.get(self.bulk_at..).unwrap_or(&[])
     }
@@ -282,10 +283,12 @@ impl<Tx: Message, Rx: Message> Imsgbuf<Tx, Rx> {
         self.w.allow_fdpass();
     }
 
+    /// Receives once from the socket, without blocking.  `get` then returns the messages.
     pub fn read(&mut self) -> io::Result<ReadStatus> {
         self.r.read()
     }
 
+    /// Removes and returns the next complete message that `read` has received, if any.
     pub fn get(&mut self) -> Result<Option<Imsg<Rx>>, ImsgError> {
         self.r.get()
     }
@@ -295,10 +298,12 @@ impl<Tx: Message, Rx: Message> Imsgbuf<Tx, Rx> {
         self.r.recv_blocking()
     }
 
+    /// Waits until the socket is readable.  Returns false on timeout.
     pub fn wait_readable(&self, timeout: Option<Duration>) -> io::Result<bool> {
         self.r.wait_readable(timeout)
     }
 
+    /// Queues a message, followed by a copy of the raw bytes `bulk`.  `write` sends it.
     pub fn compose(
         &mut self,
         msg: &Tx,
@@ -309,6 +314,7 @@ impl<Tx: Message, Rx: Message> Imsgbuf<Tx, Rx> {
         self.w.compose(msg, peerid, fd, bulk)
     }
 
+    /// Sends until nothing is queued (true) or the socket is full (false).
     pub fn write(&mut self) -> io::Result<bool> {
         self.w.write()
     }

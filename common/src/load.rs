@@ -91,6 +91,7 @@ impl Load {
         }
     }
 
+    /// Adds the requests of `other` to this sum.
     pub fn include(&mut self, other: &Load) {
         self.operations = self.operations.saturating_add(other.operations);
         self.bytes.read = self.bytes.read.saturating_add(other.bytes.read);
@@ -99,6 +100,7 @@ impl Load {
         self.longest = self.longest.max(other.longest);
     }
 
+    /// The figure by which `order` ranks this load.
     fn weight(&self, order: Order) -> u64 {
         match order {
             Order::Operations => self.operations,
@@ -157,7 +159,7 @@ pub enum Subject {
 }
 
 impl Subject {
-    /// The position of its kind, below `TABLES`.
+    /// The index of the table that counts this kind of subject: users, processes or inodes.
     pub fn table(&self) -> usize {
         match self {
             Subject::User(_) => 0,
@@ -188,7 +190,8 @@ pub struct Row {
 }
 
 impl Row {
-    /// Makes the row fit a frame of the control socket.
+    /// Replaces the beginning of a long path by dots, so that the row fits a frame of the control
+    /// socket.
     pub fn shorten_path(&mut self) {
         if let Some(path) = self.path.as_mut().filter(|p| p.len() > PATH_BYTES_MAX) {
             let excess = path.len() - PATH_BYTES_MAX;
@@ -207,7 +210,8 @@ pub struct Report {
 }
 
 impl Report {
-    /// Adds up the rows of each subject, and keeps the heaviest that the watcher may see.
+    /// Merges the rows of each subject, and keeps the `query.rows` heaviest of each kind.  Unless
+    /// the report `is_for_root`, it first removes whatever could reveal a file name.
     pub fn reduce(&mut self, query: Query, is_for_root: bool) {
         let mut merged: BTreeMap<Subject, Row> = BTreeMap::new();
         for mut row in std::mem::take(&mut self.rows) {

@@ -52,7 +52,8 @@ impl LockRange {
         LockRange { start, end }
     }
 
-    /// The bytes of the file that a lock on this range stands for.
+    /// The bytes of the file that a lock on this range stands for.  The locks for flock(2) and for
+    /// an SQLite log use reserved offsets beyond any file, and stand for the whole file.
     pub fn in_file(self) -> LockRange {
         if self.overlaps(&LockRange::FLOCK) || self.is_within(&LockRange::WAL) {
             LockRange::WHOLE

@@ -66,6 +66,8 @@ struct State {
     timer: Timer,
 }
 
+/// Locks the state of the log.  In a forked child it first resets that state, so that the child
+/// does not report the messages that its parent has suppressed.
 fn state() -> MutexGuard<'static, State> {
     let mut state = STATE.lock().unwrap_or_else(PoisonError::into_inner);
     let pid = std::process::id();
@@ -101,13 +103,15 @@ impl State {
         }
     }
 
+    /// Logs how many messages were suppressed or lost since the last such report.
     fn write_counts(&mut self) {
         for (priority, line, count) in self.limiter.take_counts(Instant::now()) {
             self.write(priority, &line, count);
         }
     }
 
-    /// Logs the counts if they are due.  Returns the time until the next ones are, if any.
+    /// Logs the counts of suppressed messages if they are due.  Returns the time until the next
+    /// ones are, if any.
     fn run_timer(&mut self) -> Option<Duration> {
         if self.limiter.due()? <= Instant::now() {
             self.write_counts();
@@ -116,7 +120,8 @@ impl State {
         Some(due.saturating_duration_since(Instant::now()))
     }
 
-    /// Starts the timer thread if there is a count.  After a failure, the next message tries again.
+    /// Starts the thread that reports suppressed messages, if there are any and threads are
+    /// allowed.  After a failure, the next message tries again.
     fn start_timer(&mut self) {
         if self.timer == Timer::Stopped && self.limiter.due().is_some() {
             let started = thread::Builder::new().name("log".into()).spawn(timer_main);
@@ -125,6 +130,8 @@ impl State {
     }
 }
 
+/// The timer thread: logs the counts of suppressed messages when they are due, and ends once none
+/// is pending.
 fn timer_main() {
     loop {
         let mut state = state();
@@ -137,7 +144,8 @@ fn timer_main() {
     }
 }
 
-/// Lets a thread log the counts on time.  Call it once, in the sandbox and after the last fork.
+/// Allows a thread that logs the counts of suppressed messages on time.  Call it once, in the
+/// sandbox and after the last fork.
 pub fn use_timer_thread() {
     let mut state = state();
     state.timer = Timer::Stopped;
@@ -202,6 +210,8 @@ pub fn reason(err: &dyn fmt::Display) -> String {
     text
 }
 
+/// Logs one message, with control characters escaped.  Given its call `site`, the message is
+/// suppressed if it repeats too often.
 fn log_line(site: Option<limit::Site>, priority: Priority, args: fmt::Arguments<'_>) {
     let line = escape(&args.to_string());
     let mut state = state();
@@ -218,6 +228,7 @@ pub fn logit(priority: Priority, args: fmt::Arguments<'_>) {
     log_line(None, priority, args);
 }
 
+/// Logs a message unless its call site has repeated it too often.  For the logging macros.
 #[doc(hidden)]
 #[track_caller]
 pub fn limited(priority: Priority, args: fmt::Arguments<'_>) {
@@ -240,6 +251,7 @@ pub fn fatalx(args: fmt::Arguments<'_>) -> ! {
     fatal_with_status(1, args)
 }
 
+/// Logs the message under the name of the process, and exits with `status`.
 pub fn fatal_with_status(status: i32, args: fmt::Arguments<'_>) -> ! {
     let ident = IDENT.get().copied().unwrap_or("dfsd");
     // The cause is the last line.

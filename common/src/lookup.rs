@@ -42,6 +42,7 @@ pub enum Reach {
 }
 
 impl Reach {
+    /// Decodes the first byte that the lookup process sends.  An unknown value means `Nothing`.
     pub fn from_byte(byte: u8) -> Reach {
         let wider = [Reach::Searchable, Reach::All];
         let found = wider.into_iter().find(|reach| *reach as u8 == byte);

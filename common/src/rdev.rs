@@ -21,8 +21,9 @@
 
 const LOW: u32 = 0xffff;
 
-/// A number with bits in 16-19 stays as it is.  Either release 0.2.0 has stored it in OpenBSD's
-/// encoding, or its major is too large for that.
+/// Converts a stored device number, in the encoding of Linux, to that of OpenBSD.  A number with
+/// bits in 16-19 stays as it is: either release 0.2.0 has stored it in OpenBSD's encoding, or its
+/// major is too large for that.
 pub fn to_openbsd(stored: u32) -> u32 {
     match stored >> 16 & 0xf {
         0 => stored >> 20 << 16 | stored & LOW,
@@ -30,7 +31,8 @@ pub fn to_openbsd(stored: u32) -> u32 {
     }
 }
 
-/// None if the minor has more than the 20 bits that are stored.
+/// Converts a device number of OpenBSD to the stored encoding, that of Linux.  None if the minor
+/// has more than the 20 bits that are stored.
 pub fn from_openbsd(native: u32) -> Option<u32> {
     (native >> 28 == 0).then_some(native >> 16 << 20 | native & LOW)
 }

@@ -82,7 +82,9 @@ impl CtlReq {
         self.has(Flag::Public)
     }
 
-    /// `conf` only supplies the mount points for the audit log.
+    /// The table of control requests: for each, the report that it asks for or its text in the
+    /// audit log, what it can destroy, and its flags.  `conf` only supplies the mount points for
+    /// the audit log.
     #[rustfmt::skip]
     pub fn describe(&self, conf: Option<&Conf>) -> Description<'_> {
         use {CtlReq::*, Flag::*};

@@ -112,6 +112,7 @@ pub struct NodeReport {
 }
 
 impl NodeReport {
+    /// Whether the node reports a problem of this kind.
     pub fn has(&self, kind: &str) -> bool {
         self.problems.iter().any(|problem| problem.kind == kind)
     }

@@ -36,6 +36,7 @@ impl Period {
 impl FromStr for Period {
     type Err = ();
 
+    /// Parses a number with one unit, such as `90s` or `1h`, of at most 366 days.
     fn from_str(text: &str) -> Result<Period, ()> {
         let in_unit = |(letter, unit): (char, u64)| {
             let number = text.strip_suffix(letter).filter(|n| !n.starts_with('+'))?;

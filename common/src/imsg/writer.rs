@@ -41,6 +41,8 @@ impl Out {
         self.head.len() + self.bulk_len
     }
 
+    /// The raw bytes that follow `head` and were queued without a copy.  Empty if there are none,
+    /// or if their buffer has shrunk since.
     fn bulk(&self) -> &[u8] {
         let bulk = self.bulk.as_deref();
         bulk.and_then(|bulk| bulk.as_ref().get(..self.bulk_len))
@@ -62,6 +64,7 @@ pub struct ImsgWriter<Tx> {
 }
 
 impl<Tx: Message> ImsgWriter<Tx> {
+    /// Creates the sending half without queuing the frame that announces the protocol version.
     pub(super) fn without_version(socket: Arc<OwnedFd>, max_frame: usize) -> Self {
         ImsgWriter {
             socket,
@@ -157,6 +160,7 @@ impl<Tx: Message> ImsgWriter<Tx> {
         self.queue.push_back(out);
     }
 
+    /// Queues the first frame of a channel, which announces the protocol version.
     fn send_version(&mut self, version: u32) {
         let header = Header {
             typ: TYPE_VERSION,

@@ -34,6 +34,8 @@ const WINDOWS_MAX: usize = 4 * WATCHERS_MAX;
 struct Table(BTreeMap<Subject, (Load, u64)>);
 
 impl Table {
+    /// Adds `load` to the row of `subject`.  Its weight also counts as credit, which decides the
+    /// rows that stay when the table is full.
     fn record(&mut self, subject: Subject, load: &Load, order: Order) {
         let (sum, credit) = self.0.entry(subject).or_default();
         sum.include(load);
@@ -43,6 +45,8 @@ impl Table {
         }
     }
 
+    /// Makes room in a full table: subtracts the median credit from every row, and drops those with
+    /// none left.  As in the Misra-Gries algorithm, the heaviest subjects always stay.
     fn drop_lighter_half(&mut self) {
         let mut credits: Vec<u64> = self.0.values().map(|(_, credit)| *credit).collect();
         let median = *credits.select_nth_unstable(self.0.len() / 2).1;
@@ -87,11 +91,13 @@ impl Meter {
         self.windows.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Whether any query of dfsctl top is counting requests now.
     pub fn is_watched(&self) -> bool {
         self.is_watched.load(Relaxed)
     }
 
-    /// Starts to count.  None if too many windows are open.
+    /// Starts to count requests for `query`, until the returned window is closed or dropped.  None
+    /// if too many windows are open.
     pub fn open(&self, query: Query) -> Option<Window<'_>> {
         let mut windows = self.lock();
         let slot = (0..WINDOWS_MAX).find(|slot| !windows.contains_key(slot))?;
@@ -104,6 +110,7 @@ impl Meter {
         })
     }
 
+    /// Counts one answered request for each query in progress, by user, by process and by inode.
     pub fn record(&self, from: Requester, ino: InodeNo, load: &Load) {
         if !self.is_watched() {
             return;
@@ -123,7 +130,8 @@ impl Meter {
 }
 
 impl Window<'_> {
-    /// Reports the most rows that any query can have, since they are added to those of other mounts.
+    /// Ends the counting and returns its report.  That has the most rows that any query can ask
+    /// for, since they are still to be added to those of other mounts.
     pub fn close(self) -> Report {
         let mut windows = self.meter.lock();
         let counters = windows
@@ -143,6 +151,7 @@ impl Window<'_> {
             is_partial: false,
         };
         let rows = *ROWS.end();
+        // Reduce as for root (true), which hides nothing yet.
         report.reduce(Query { rows, ..self.query }, true);
         report
     }

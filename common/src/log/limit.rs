@@ -78,7 +78,8 @@ impl Limiter {
         }
     }
 
-    /// Whether `line` is to be logged.  Otherwise it is counted.
+    /// Records a message, and returns whether it is to be logged.  It is suppressed and counted if
+    /// its call site has lately logged too many with the same text, or with other numbers only.
     pub fn admit(&mut self, site: Site, priority: Priority, line: &str, now: Instant) -> bool {
         self.groups
             .retain(|_, group| group.suppressed > 0 || group.expires > now);
@@ -128,6 +129,8 @@ impl Limiter {
         self.schedule(now);
     }
 
+    /// Sets the time of the next report of suppressed or lost messages, unless one is set.  The
+    /// delay doubles, up to `WINDOW`, while reports follow each other closely.
     fn schedule(&mut self, now: Instant) {
         if self.due.is_none() {
             self.delay = match self.reported {

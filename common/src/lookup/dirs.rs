@@ -65,7 +65,8 @@ impl Request {
     }
 }
 
-/// The byte 1, followed by the inode number in decimal.
+/// The artificial name by which the lookup process opens `dir` in its parent: the byte 1, followed
+/// by the inode number in decimal.
 pub fn name_of(dir: InodeNo) -> String {
     format!("\x01{}", dir.0)
 }

@@ -54,6 +54,8 @@ pub enum Reads<'a> {
 }
 
 impl FsOp {
+    /// The table of requests: for each, its name, the inode that it addresses, what it reads or
+    /// changes, and whether it pins an inode until a Release.
     #[inline]
     #[rustfmt::skip]
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
@@ -122,6 +124,7 @@ impl FsOp {
         }
     }
 
+    /// What the request changes in the file system; `Nothing` unless it is a mutation.
     pub fn edit(&self) -> Edit<'_> {
         match self.describe().class {
             Class::Mutation(edit) => edit,

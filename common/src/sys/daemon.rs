@@ -39,6 +39,7 @@ const START_LIMIT: Duration = Duration::from_secs(10);
 /// systemd's variable for the device and inode of a stream that leads to its journal.
 const JOURNAL_STREAM: &str = "JOURNAL_STREAM";
 
+/// The device and inode of `fd` as `device:inode`, the format of systemd's JOURNAL_STREAM.
 fn stream_id(fd: BorrowedFd<'_>) -> Option<String> {
     let stat = nix::sys::stat::fstat(fd).ok()?;
     Some(format!("{}:{}", stat.st_dev, stat.st_ino))

@@ -55,6 +55,7 @@ pub fn confine(path: &Path) -> io::Result<Dir> {
 }
 
 impl Dir {
+    /// Opens `name` in this directory for reading, without following a symbolic link.
     fn open(&self, name: &[u8], flags: OFlag) -> io::Result<File> {
         let flags = flags | OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         Ok(openat(&self.0, name, flags, Mode::empty())?.into())
@@ -117,6 +118,7 @@ impl Dir {
         )?)
     }
 
+    /// Makes this the working directory of the process.
     pub fn make_current(&self) -> io::Result<()> {
         Ok(unistd::fchdir(&self.0)?)
     }

@@ -202,10 +202,12 @@ pub fn set_nocow(fd: BorrowedFd<'_>) -> io::Result<()> {
     change_flag(fd, NOCOW, true)
 }
 
+/// Whether the file or directory has the flag that turns off copy-on-write in btrfs.
 pub fn is_nocow(fd: BorrowedFd<'_>) -> io::Result<bool> {
     Ok(get_flags(fd)? & NOCOW != 0)
 }
 
+/// Sets or clears one file flag of chattr(1) or chflags(1), unless it has that state already.
 fn change_flag(fd: BorrowedFd<'_>, flag: u32, on: bool) -> io::Result<()> {
     let old = get_flags(fd)?;
     let new = if on { old | flag } else { old & !flag };

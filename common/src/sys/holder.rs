@@ -59,6 +59,8 @@ impl Holder {
         self.has_thread(self.pid, processes)
     }
 
+    /// Whether `other` is provably another process, although it has the same ID.  A mark that is
+    /// unavailable on either side proves nothing.
     fn differs(&self, other: &Holder) -> bool {
         let differ = |a: Option<u64>, b: Option<u64>| a.zip(b).is_some_and(|(a, b)| a != b);
         differ(self.inode, other.inode) || differ(self.started, other.started)
@@ -75,7 +77,8 @@ pub fn process_of(thread: u32, processes: Option<&Processes>) -> u32 {
     process.map_or(thread, |process| process.pid)
 }
 
-/// EPERM means that the thread exists, and is another user's.
+/// Whether `thread` exists and belongs to `process`, as tested with signal 0, which is not
+/// delivered.  EPERM means that the thread exists, and is another user's.
 #[cfg(target_os = "linux")]
 fn is_thread_of(process: u32, thread: u32) -> bool {
     // SAFETY: the call takes only numbers.
@@ -83,6 +86,8 @@ fn is_thread_of(process: u32, thread: u32) -> bool {
     result == 0 || nix::Error::last() == nix::Error::EPERM
 }
 
+/// The inode number of a pidfd for `pid`.  Since Linux 6.9, it tells this process from a later one
+/// with the same ID.
 #[cfg(target_os = "linux")]
 fn pidfd_inode(pid: u32) -> Option<u64> {
     use std::os::fd::{FromRawFd, OwnedFd};

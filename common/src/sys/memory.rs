@@ -66,7 +66,7 @@ mod os {
     /// /proc/self/maps, kept open because it cannot be reached after the chroot.
     static MAPS: Mutex<Option<File>> = Mutex::new(None);
 
-    /// Must be called before the chroot.
+    /// Opens /proc/self/maps for `release_mapped`.  Must be called before the chroot.
     pub fn open_maps() {
         let maps = File::open("/proc/self/maps").ok();
         *MAPS.lock().unwrap_or_else(PoisonError::into_inner) = maps;

@@ -348,6 +348,7 @@ pub fn mounts() -> io::Result<Vec<MountEntry>> {
     Ok(table.iter().map(entry).collect())
 }
 
+/// Converts a struct statfs, with its NUL-terminated names, to an entry of the mount table.
 #[cfg(target_os = "openbsd")]
 pub(super) fn entry(fs: &libc::statfs) -> MountEntry {
     fn bytes(field: &[libc::c_char]) -> Vec<u8> {

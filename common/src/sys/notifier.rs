@@ -52,9 +52,12 @@ impl Notifier {
         Notifier(clone.into())
     }
 
-    /// Fails if the kernel does not have the inode, or the mount has ended.
+    /// Makes the kernel forget the cached attributes of `ino`, but not its pages.  Fails if the
+    /// kernel does not have the inode, or the mount has ended.
     pub fn invalidate_attributes(&self, ino: InodeNo) -> io::Result<()> {
+        // The length of the whole message, and its type.
         let header = [40, NOTIFY_INVAL_INODE].map(u32::to_ne_bytes);
+        // The request ID, which is 0 in a notification; then the inode, offset and length.
         let body = [0, ino.0, ATTRIBUTES_ONLY, 0].map(u64::to_ne_bytes);
         let message = [header.as_flattened(), body.as_flattened()].concat();
         (&self.0).write(&message).map(drop)

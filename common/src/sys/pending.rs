@@ -120,6 +120,7 @@ impl Processes {
         self.read(&format!("{thread}/status"))
     }
 
+    /// Reads the file at `path` below /proc as text; None if it is missing or hidden.
     fn read(&self, path: &str) -> Option<String> {
         use nix::fcntl::{openat, OFlag};
         use nix::sys::stat::Mode;
@@ -183,6 +184,8 @@ fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
     lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(':').map(str::trim))
 }
 
+/// The file system user and group ID in the text of /proc/PID/status: the fourth number of each
+/// line.  None for a kernel thread, which acts for others.
 #[cfg(not(target_os = "openbsd"))]
 fn cred(status: &str) -> Option<Cred> {
     let id = |name| field(status, name)?.split_whitespace().nth(3)?.parse().ok();

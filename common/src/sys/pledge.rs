@@ -91,6 +91,7 @@ fn is_filtered(call: libc::c_long) -> bool {
     }
 }
 
+/// Calls pledge(2), and succeeds without effect on a system that lacks it.
 fn call_pledge(promises: &str, execpromises: Option<&str>) -> io::Result<()> {
     match pledge::pledge(promises, execpromises) {
         Ok(()) | Err(pledge::Error::UnsupportedPlatform) => Ok(()),
@@ -109,6 +110,8 @@ pub fn pledge_child(promises: &str, below: Option<BorrowedFd<'_>>) -> io::Result
     Ok(restrict(promises, below))
 }
 
+/// Enforces `promises` with landlock and seccomp.  A failure of either is returned in the list, and
+/// does not prevent the other.
 #[cfg(target_os = "linux")]
 fn restrict(promises: &str, below: Option<BorrowedFd<'_>>) -> Missing {
     // landlock comes first, because the seccomp filter blocks the calls that set it up.
@@ -141,6 +144,7 @@ pub fn unveil_lock() -> io::Result<()> {
     call_unveil(b"", "")
 }
 
+/// Calls unveil(2), and succeeds without effect on a system that lacks it.
 fn call_unveil(path: &[u8], permissions: &str) -> io::Result<()> {
     match unveil::unveil(path, permissions) {
         Ok(()) | Err(unveil::Error::NotSupported) => Ok(()),

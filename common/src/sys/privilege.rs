@@ -29,14 +29,15 @@ pub fn is_root() -> bool {
     nix::unistd::geteuid().is_root()
 }
 
-/// The file mode creation mask.  No other thread may create a file meanwhile.
+/// Returns the file mode creation mask.  umask(2) can read it only by changing it for a moment, so
+/// no other thread may create a file meanwhile.
 pub fn umask() -> u32 {
     let mask = nix::sys::stat::umask(nix::sys::stat::Mode::empty());
     nix::sys::stat::umask(mask);
     mask.bits() as _
 }
 
-/// getpwnam(3).
+/// Looks up the IDs of the user `name` with getpwnam(3); None if there is no such user.
 pub fn user(name: &str) -> io::Result<Option<User>> {
     let user = nix::unistd::User::from_name(name)?;
     Ok(user.map(|user| User {
@@ -45,7 +46,7 @@ pub fn user(name: &str) -> io::Result<Option<User>> {
     }))
 }
 
-/// getgrnam(3).
+/// Looks up the ID of the group `name` with getgrnam(3); None if there is no such group.
 pub fn group(name: &str) -> io::Result<Option<u32>> {
     let group = nix::unistd::Group::from_name(name)?;
     Ok(group.map(|group| group.gid.as_raw()))

@@ -214,6 +214,8 @@ fn install(filter: &BpfProgram) -> io::Result<()> {
     })
 }
 
+/// Compiles the seccomp filters that allow only `promises`, and opening files under the directory
+/// `below` for reading.
 fn filters(promises: &str, below: Option<BorrowedFd<'_>>) -> io::Result<[BpfProgram; 2]> {
     let mut promised = Promised::default();
     if let Some(dir) = below {

@@ -43,6 +43,7 @@ extern "C" fn handler(signal: libc::c_int) {
     nix::Error::set_raw(errno);
 }
 
+/// Whether the handler has seen `signal` since the last call.  Clears that flag.
 fn take_pending(signal: Signal) -> bool {
     let pending = PENDING.get(signal as usize);
     pending.is_some_and(|pending| pending.swap(false, Ordering::SeqCst))

@@ -97,6 +97,7 @@ union Control {
 
 const FD_LEN: u32 = std::mem::size_of::<RawFd>() as u32;
 
+/// The size of a control message that carries one descriptor, with its padding.
 fn cmsg_space() -> usize {
     // SAFETY: pure arithmetic.
     unsafe { libc::CMSG_SPACE(FD_LEN) as usize }

@@ -88,6 +88,7 @@ fn ident() -> &'static str {
     ident.unwrap_or_default()
 }
 
+/// Whether syslogd's socket, /dev/log, exists.
 pub(super) fn has_socket() -> bool {
     nix::sys::stat::stat(device::PATH).is_ok()
 }
@@ -184,8 +185,9 @@ pub fn flush() {
 pub(super) struct NewChild(Option<OwnedFd>);
 
 impl NewChild {
-    /// Also returns the descriptor, if any, through which the child logs.  `forked` is false for a
-    /// child that executes a program, which keeps its stderr.
+    /// Prepares the logging of a child that is about to start.  Also returns the descriptor, if
+    /// any, through which the child logs.  `forked` is false for a child that executes a program,
+    /// which keeps its stderr.
     pub fn new(forked: bool) -> io::Result<(NewChild, Option<OwnedFd>)> {
         let theirs = match &*route() {
             Route::Parent(_) if USES_RELAY => {

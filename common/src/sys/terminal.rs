@@ -45,6 +45,7 @@ pub fn is_foreground() -> bool {
     is_ours(libc::STDIN_FILENO) && is_ours(libc::STDOUT_FILENO)
 }
 
+/// The terminal settings of standard input; None if it is not a terminal.
 fn modes() -> Option<libc::termios> {
     // SAFETY: a termios consists of integers, and this request writes at most one.
     unsafe {
@@ -53,7 +54,8 @@ fn modes() -> Option<libc::termios> {
     }
 }
 
-/// Also works in the background.
+/// Changes the terminal settings of standard input; None on failure.  SIGTTOU is blocked meanwhile,
+/// because it would stop a background job.
 fn set_modes(modes: &libc::termios) -> Option<()> {
     let mask = SigSet::from(Signal::SIGTTOU).thread_swap_mask(SigmaskHow::SIG_BLOCK);
     // SAFETY: this request reads at most one termios.
@@ -69,7 +71,8 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// None unless `is_foreground`.
+    /// Turns off line buffering and echo on the terminal, until the result is dropped.  None unless
+    /// this job is in the foreground.
     pub fn new() -> Option<Keys> {
         let saved = modes().filter(|_| is_foreground())?;
         let mut own = saved;

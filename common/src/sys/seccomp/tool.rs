@@ -93,6 +93,8 @@ pub fn restrict_child(promises: &str) -> io::Result<()> {
     install_all(&super::filters(promises, None)?)
 }
 
+/// Installs the filters in order.  A kernel without seccomp filters (ENOSYS or EINVAL) is no error:
+/// the program then runs without them.
 fn install_all(filters: &[BpfProgram]) -> io::Result<()> {
     match filters.iter().try_for_each(install) {
         Err(e) if matches!(e.raw_os_error(), Some(libc::ENOSYS | libc::EINVAL)) => Ok(()),
@@ -100,7 +102,8 @@ fn install_all(filters: &[BpfProgram]) -> io::Result<()> {
     }
 }
 
-/// Uses prctl(2), because the filter of a systemd unit may kill a process that calls seccomp(2).
+/// Installs a seccomp filter for this thread.  Uses prctl(2), because the filter of a systemd unit
+/// may kill a process that calls seccomp(2).
 pub(super) fn install(filter: &BpfProgram) -> io::Result<()> {
     nix::sys::prctl::set_no_new_privs()?;
     let len = filter.len() as u16;
@@ -121,6 +124,8 @@ pub(super) fn filters(promises: &str) -> io::Result<[BpfProgram; 2]> {
 }
 
 impl Promised {
+    /// Allows the system calls that one promise of pledge(2) stands for in a tool such as dfsctl.
+    /// Where a tool needs nothing else than the daemons do, `add` handles the promise.
     fn add_for_tool(&mut self, promise: &str) -> io::Result<()> {
         let calls: &[c_long] = match promise {
             "stdio" => {
@@ -162,6 +167,8 @@ impl Promised {
         Ok(())
     }
 
+    /// Allows what the C library's name services (nsswitch.conf(5)) need: reading files, loading
+    /// modules, asking local daemons and, with `needs_network`, asking servers.
     fn add_nss(&mut self, needs_network: bool) -> io::Result<()> {
         self.add_for_tool("rpath")?;
         self.add_for_tool("unix")?;

@@ -59,6 +59,8 @@ impl Device {
         sent
     }
 
+    /// Sends a record on the present connection.  On Linux it names `pid` as the sender, and sends
+    /// the record without that if the kernel refuses.
     fn send_once(&self, record: &str, pid: Option<u32>) -> nix::Result<()> {
         let (fd, kind) = self.0.as_ref().ok_or(Errno::ENOTCONN)?;
         // On a stream, NUL ends a record.  The kernel does not split a write this small.

@@ -67,7 +67,8 @@ pub struct Relay {
     last_queued: Instant,
 }
 
-/// Decodes a child's packet, whatever it contains.
+/// Decodes a child's packet into a priority and an escaped, truncated line.  An unknown priority
+/// counts as an error message.  None if the packet is empty, as at the end of the stream.
 fn decode(packet: &[u8]) -> Option<(Priority, String)> {
     let (level, text) = packet.split_first()?;
     let known = [Priority::Crit, Priority::Info, Priority::Debug];
@@ -89,6 +90,7 @@ impl Relay {
         }
     }
 
+    /// Starts to relay the lines that the child `pid` sends on `socket`, under this `name`.
     pub fn add(&mut self, name: &str, pid: u32, socket: OwnedFd) {
         let name = name.into();
         self.sources.push(Source { name, pid, socket });
@@ -161,6 +163,8 @@ impl Relay {
         self.sources = sources;
     }
 
+    /// Queues a line for syslogd.  Each role (a program, or all helpers together) has its own share
+    /// of the queue, so that one cannot crowd out the others.  A line beyond it is counted as lost.
     fn push(&mut self, name: String, pid: u32, priority: Priority, line: &str) {
         let max = match priority {
             Priority::Crit => SHARE + FATAL_RESERVE,
@@ -199,6 +203,8 @@ impl Relay {
         }
     }
 
+    /// Queues a line for each role that has lost lines, and resets all shares.  The queue must be
+    /// empty.
     fn push_losses(&mut self) {
         for (role, Share { lost, .. }) in std::mem::take(&mut self.shares) {
             if lost > 0 {
