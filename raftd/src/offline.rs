@@ -76,6 +76,8 @@ pub fn serve(store: &OfflineStore, socket: OwnedFd) -> io::Result<()> {
     Ok(())
 }
 
+/// Answers one request of dfsctl from the stopped node's store, with a reply and its bulk bytes.
+/// Data that cannot be verified are an I/O error, since no peer can repair them here.
 fn respond(store: &OfflineStore, op: &FsOp) -> Result<(FsRep, Bytes), FsError> {
     if let FsOp::OpenSnapshot(which) = op {
         let opened = open_snapshot(store, which)?;
@@ -92,7 +94,8 @@ fn respond(store: &OfflineStore, op: &FsOp) -> Result<(FsRep, Bytes), FsError> {
     })
 }
 
-/// Nothing changes here, so the live tree serves as a temporary snapshot.
+/// Looks up the snapshot that dfsctl wants to read.  No snapshot can be taken offline, but nothing
+/// changes either, so the live tree serves as a temporary one.
 fn open_snapshot(store: &OfflineStore, which: &OpenSnapshot) -> Result<OpenedSnapshot, FsError> {
     let sec = unix_time().as_secs() as i64;
     let live = OpenedSnapshot {

@@ -69,6 +69,7 @@ impl<T> RwLock<T> {
     }
 }
 
+/// The guard from an attempt to lock, even if the lock is poisoned; None if it is held.
 fn acquired<G>(attempt: TryLockResult<G>) -> Option<G> {
     match attempt {
         Ok(guard) => Some(guard),
@@ -133,6 +134,7 @@ pub fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
 /// The directory that is the root of this process.  Tests and the simulator have none.
 static CHROOT: OnceLock<PathBuf> = OnceLock::new();
 
+/// Remembers that `dir` is now the root of this process, so that messages can show full paths.
 pub fn note_chroot(dir: &Path) {
     CHROOT.get_or_init(|| dir.to_owned());
 }

@@ -203,7 +203,9 @@ pub fn read_direct(path: &Path, offset: u64, len: usize) -> io::Result<Vec<u8>> 
     read_aligned(&file, offset, len, BLOCK as usize)
 }
 
-/// Doubles `align` until the disk accepts it.  A fixed large one would spread each media error.
+/// Reads `len` bytes at any `offset` with direct I/O, which needs an aligned buffer, offset and
+/// size.  Doubles `align` until the disk accepts it: with a large alignment from the start, one bad
+/// sector would make its neighbours unreadable too.
 fn read_aligned(file: &File, offset: u64, len: usize, align: usize) -> io::Result<Vec<u8>> {
     const SECTOR_MAX: usize = 64 << 10;
     let before = (offset % align as u64) as usize;
@@ -276,6 +278,7 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
     open_dir(dir)?.persist_all()
 }
 
+/// Opens a directory as `open_retrying` does.  An empty path means the working directory.
 pub fn open_dir(dir: &Path) -> io::Result<File> {
     let here = Path::new(".");
     let dir = if dir == Path::new("") { here } else { dir };

@@ -54,6 +54,7 @@ impl Overrides {
 }
 
 impl Tunable {
+    /// The value that the simulator has set for this tunable, or else `default`.
     pub fn or<T: TryFrom<u64>>(self, default: T) -> T {
         let value = || {
             let (_, value) = OVERRIDES.get()?.values.iter().find(|v| v.0 == self)?;
@@ -63,7 +64,8 @@ impl Tunable {
     }
 }
 
-/// A threshold of disk space or of queued bytes.  The simulator divides them all alike.
+/// Returns `bytes`, a threshold of disk space or of queued bytes, unchanged except in the
+/// simulator, which divides all such thresholds by the same number.
 pub fn scaled(bytes: u64) -> u64 {
     bytes / Tunable::SpaceDivisor.or(1).max(1)
 }
@@ -76,12 +78,13 @@ fn simulates_openbsd() -> bool {
     OVERRIDES.get().is_some_and(|all| all.is_openbsd)
 }
 
-/// `MAP_SHOWS_WRITES` of the real or the simulated kernel.
+/// Whether memory maps are coherent with read(2) and write(2), in the real or simulated kernel.
 pub fn map_shows_writes() -> bool {
     MAP_SHOWS_WRITES && !simulates_openbsd()
 }
 
-/// `ORDERS_ALLOCATION` of the real or the simulated kernel.
+/// Whether the real or simulated kernel writes the allocation of a block or an inode to disk in
+/// order with what depends on it.  OpenBSD does not.
 pub fn orders_allocation() -> bool {
     ORDERS_ALLOCATION && !simulates_openbsd()
 }

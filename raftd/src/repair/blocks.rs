@@ -84,7 +84,8 @@ pub fn is_corrupt(store: &Store, at @ (ino, extent): ExtentId) -> bool {
         && mismatches(store, at, &data.read_direct(ino, offset, len))
 }
 
-/// Whether an extent has BAD blocks that a peer may still supply.
+/// Whether an extent has blocks that this node must fetch (marked BAD in place of a checksum), and
+/// that a peer may still supply.
 pub fn is_being_fetched(store: &Store, at: ExtentId) -> bool {
     !store.damage.has_no_source(at) && store.has_bad_blocks(at)
 }
@@ -99,6 +100,7 @@ pub async fn run(consensus: Consensus) {
         let at @ (ino, extent) = match damage.next(last) {
             NextRepair::Due(at) => at,
             NextRepair::Later(due) => {
+                // Wake when the postponed repair is due, or earlier for a new report.
                 let _ = timeout_at(due, damage.reported.notified()).await;
                 continue;
             }
@@ -130,7 +132,8 @@ pub async fn run(consensus: Consensus) {
     }
 }
 
-/// A restart empties the repair queue, so the scrub must then find the damage again.
+/// Marks a new pass of the scrub as due, in the progress file that the next start reads.  A restart
+/// empties the repair queue, so the scrub must then find the damage again.
 fn scrub_after_restart(store: &Store) {
     let progress = Progress {
         began: 0,
@@ -167,7 +170,8 @@ impl LocalExtent {
         self.suspect.iter().all(recorded)
     }
 
-    /// A peer's reply as the state of each block, with the bytes of those that it includes.
+    /// Splits a peer's reply into the state and the bytes of each block of the extent.  The bytes
+    /// are empty unless the state is `Included`.  Fails if the reply does not fit the extent.
     fn split_reply(&self, blocks: &Blocks) -> io::Result<Vec<(Block, Bytes)>> {
         let mut rest = blocks.bytes.bytes()?;
         let Some(states) = blocks.states.first() else {
@@ -184,6 +188,7 @@ impl LocalExtent {
         states.iter().enumerate().map(split).collect()
     }
 
+    /// The length of block `n` of the extent.  Only the last block of a file can be short.
     fn block_len(&self, n: usize) -> usize {
         (u64::from(self.len) - n as u64 * BLOCK).min(BLOCK) as usize
     }
@@ -276,6 +281,7 @@ pub(super) fn extent_len(store: &Store, ino: InodeNo, extent: u64) -> io::Result
     Ok(len_within(size, extent))
 }
 
+/// The number of bytes that a file of `size` has in extent number `extent`; 0 without a size.
 fn len_within(size: Option<u64>, extent: u64) -> u32 {
     size.unwrap_or(0)
         .saturating_sub(extent * EXTENT_BYTES)

@@ -69,7 +69,8 @@ fn applied_index(store: &Store) -> u64 {
     last.max(store.checkpointed().index().unwrap_or(0))
 }
 
-/// Waits for the queue of a backing file, and keeps the file from changing.  Fails after a timeout.
+/// Waits for the queued disk jobs of a backing file, and keeps the file from changing until the
+/// result is dropped.  Fails after a timeout.
 async fn pause(store: &Store, file: InodeNo) -> io::Result<PausedFile<'_>> {
     // A peer should not wait for a node whose disk is full.
     if let Some(alarm) = store
@@ -131,7 +132,8 @@ fn may_have_garbage(store: &Store) -> bool {
     !orders_allocation() && applied_index(store) < inherited_tail(store)
 }
 
-/// The lower of the log's last index at startup and now.
+/// The index of the last entry of the log that this raftd found at startup, or the present last
+/// index if the log has been truncated below that.
 fn inherited_tail(store: &Store) -> u64 {
     let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
     index(store.log().recovered().last).min(index(store.log().last()))

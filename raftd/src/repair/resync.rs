@@ -127,6 +127,7 @@ async fn resync(consensus: &Consensus, progress: &Progress) {
     let mut logged = String::new();
     let mut attempt = 0;
     let mut pause = PAUSE_MIN / 2;
+    // After a timeout, try anyway: the loop logs the failure and retries.
     let _ = timeout(PAUSE_MIN, wait_for_source(consensus)).await;
     let upto = loop {
         let transfer = async {
@@ -257,6 +258,7 @@ async fn transfer_metadata(consensus: &Consensus, attempt: usize) -> io::Result<
     Ok(new)
 }
 
+/// Decodes `parts` of a peer's metadata, and stores their records in the `new` database.
 fn import(new: &Meta, parts: &[Bytes]) -> io::Result<()> {
     let mut records = Vec::new();
     for part in parts {

@@ -120,9 +120,11 @@ pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>, last: LastScr
     }
 }
 
-/// Begins a new pass if the last one began an `interval` before `now`, or as long after it, by a
-/// clock that was wrong.  The last one must have read all files, but not necessarily the metadata
-/// and the log: those have no saved position, so frequent restarts could prevent that forever.
+/// Returns the position of a new pass if one is due, and otherwise `last`.  One is due when the
+/// last began an `interval` before `now`, or as long after it, by a clock that was wrong.
+///
+/// The last pass must have read all files, but not necessarily the metadata and the log: those have
+/// no saved position, so frequent restarts could prevent that forever.
 fn begin_if_due(last: Progress, now: u64, interval: Duration) -> Progress {
     let is_due = last.began == 0 || now.abs_diff(last.began) >= interval.as_secs();
     if is_due && !matches!(last.stage, Stage::Files(..)) {
@@ -147,7 +149,8 @@ struct Scrub<'a> {
 }
 
 impl Scrub<'_> {
-    /// Records the position, and from time to time saves it.
+    /// Records how far the scrub has come, and saves that on disk so that a restart continues
+    /// there.  Among the files, it saves at most once per SAVE_INTERVAL.
     fn reach(&mut self, stage: Stage) {
         self.progress.stage = stage;
         if matches!(stage, Stage::Files(..)) && self.saved_at.elapsed() < SAVE_INTERVAL {
@@ -167,7 +170,8 @@ impl Scrub<'_> {
         }
     }
 
-    /// Scrubs a batch of files, from that extent of inode `first` on.  Returns the next inode.
+    /// Scrubs a batch of files, beginning at extent number `extent` of inode `first`.  Returns the
+    /// inode with which the next batch begins; None at the end.
     async fn files(&mut self, first: InodeNo, extent: u64) -> Option<InodeNo> {
         let store = self.store;
         wait_for_schedule(self.conf).await;
@@ -329,7 +333,8 @@ impl MetaScan {
     }
 }
 
-/// Sleeps to keep to the configured rate, and at least as long as the read has taken.
+/// Counts `bytes_read`, and sleeps to keep to the configured rate, at least as long as the read has
+/// taken.  Outside the configured hours, it first waits for them.
 async fn throttle(conf: &watch::Receiver<Conf>, bytes_read: u64, started: Instant) {
     SCRUB_BYTES.add(bytes_read);
     let took = started.elapsed();

@@ -64,6 +64,7 @@ pub async fn serve_metadata(
     ok_or_warn(read.await.ok()?)?
 }
 
+/// Logs an error as a problem of a resync, and turns it into None.
 fn ok_or_warn<T>(result: Result<T, impl Display>) -> Option<T> {
     result.inspect_err(|e| log_warn!(e, "resync")).ok()
 }

@@ -177,6 +177,7 @@ impl Verify {
         self.recorded.contains_key(&file_of(key)) || self.recorded.len() >= DIFFERENCES_MAX
     }
 
+    /// Sends the totals so far to dfsctl.  Fails if it has disconnected.
     async fn send_progress(&mut self) -> Result<(), ()> {
         self.totals.nodes = self.nodes.iter().copied().collect();
         let totals = CtlRep::Verified(self.totals.clone());
@@ -341,6 +342,7 @@ pub struct Differences {
 }
 
 impl Differences {
+    /// The message for the operator about the first difference that is not repaired yet, if any.
     pub fn alarm(&self) -> Option<String> {
         let first = self.keys.lock().values().next()?.clone();
         Some(format!("verify: {first}: not repaired yet"))
@@ -443,7 +445,8 @@ fn differing(nodes: BTreeMap<NodeId, RangeDigest>) -> SumsByKey {
     all
 }
 
-/// Whether `key` belongs to no file, snapshot or quota.
+/// Whether `key` is that of a bookkeeping record, which belongs to no file, snapshot or quota.  The
+/// first byte of a key is the tag of its kind of record (meta/schema.rs).
 fn is_internal(key: &[u8]) -> bool {
     const USER_TAGS: &[u8] = b"BQSTUcdeiqx";
     key.first()

@@ -59,7 +59,9 @@ impl Flusher {
         }
     }
 
-    /// Waits for a flush that is not among the first `begun`.  Callers that wait share the next.
+    /// Waits until a flush of the drive that began after the first `begun` flushes has ended.  If
+    /// another thread has made one while this one waited for the lock, that suffices; otherwise
+    /// this asks the child process.  After one failure, every call fails.
     fn flush_after(&self, begun: u64) -> io::Result<()> {
         let mut state = self.socket.lock();
         if let Some(mut socket) = state.as_ref().ok().filter(|_| self.begun() == begun) {
@@ -83,6 +85,7 @@ impl Flusher {
             .map_err(|errno| io::Error::from_raw_os_error(*errno))
     }
 
+    /// The number of flushes that have begun so far.
     fn begun(&self) -> u64 {
         self.begun.load(SeqCst)
     }
@@ -100,6 +103,8 @@ pub fn start(data: &Path) {
     }
 }
 
+/// Forks the child that flushes the drive of `data`, and waits for its first message.  The inner
+/// error is the child's reason why that drive cannot be flushed.
 fn fork(data: &Path) -> io::Result<Result<Flusher, String>> {
     let (socket, theirs) = UnixStream::pair()?;
     let pid = fork_call(Some(theirs.into()), || i32::from(child(data).is_err()))?;
@@ -116,6 +121,8 @@ fn fork(data: &Path) -> io::Result<Result<Flusher, String>> {
     }
 }
 
+/// The main function of the flush process, whose stdin is its socket to raftd.  It opens the raw
+/// disk, enters an empty chroot and serves requests, or else tells raftd why it cannot.
 fn child(data: &Path) -> io::Result<()> {
     setproctitle("flush");
     let mut raftd = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
@@ -132,7 +139,8 @@ fn child(data: &Path) -> io::Result<()> {
     }
 }
 
-/// The child's loop, until raftd exits.
+/// The child's loop: for each byte from raftd, flushes the drive and answers with 0 or the errno.
+/// It ends with an error when raftd exits.
 fn serve(mut raftd: UnixStream, mut flush: impl FnMut() -> io::Result<()>) -> io::Result<()> {
     loop {
         raftd.read_exact(&mut [0])?;

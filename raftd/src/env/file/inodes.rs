@@ -59,8 +59,9 @@ const DIR: &str = "spare";
 /// `create` logs a longer wait than this.  A short one is normal in a new data directory.
 const LONG_WAIT: Duration = Duration::from_secs(1);
 
-/// Starts the registration of all existing inodes.  `path` is in the data directory.  Blocks only
-/// if that has no `Registration`, as while it is initialized or salvaged.
+/// Requests a sync(2), after which all existing inodes survive fsck(8) on OpenBSD (they are
+/// "registered").  The ticket tells when that is done.  `path` is in the data directory.  Blocks
+/// only if that has no `Registration`, as while it is initialized or salvaged.
 pub fn request(path: &Path) -> io::Result<Ticket> {
     match Registrar::of(path) {
         Some(registrar) => Ok(registrar.request()),
@@ -68,7 +69,8 @@ pub fn request(path: &Path) -> io::Result<Ticket> {
     }
 }
 
-/// Like `request`, but waits.  No FUSE request may depend on the caller.
+/// Waits for a sync(2) that makes all existing inodes survive fsck(8) on OpenBSD.  No FUSE request
+/// may depend on the caller, because sync(2) can wait for such requests.
 pub fn register(path: &Path) -> io::Result<()> {
     request(path).map(|ticket| ticket.wait())
 }
@@ -83,7 +85,7 @@ pub fn sync_mappings(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Whether `create` would have to wait.
+/// Whether `create` would have to wait for sync(2), because no spare file is ready.
 pub fn lacks_spare(path: &Path) -> bool {
     Registrar::of(path).is_some_and(|registrar| registrar.lacks_spare())
 }
@@ -120,6 +122,8 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
     fs::rename(new, path)
 }
 
+/// Waits for the sync(2) that makes a new inode survive fsck(8), when no spare was available for
+/// `path`.  Logs a wait that is unusually long.
 fn register_without_spare(path: &Path) -> io::Result<()> {
     let ticket = request(path)?;
     if !ticket.wait_timeout(LONG_WAIT) {
@@ -208,6 +212,8 @@ pub fn unprotect(dir: &Path, paths: &[PathBuf], ticket: &Ticket) {
     }
 }
 
+/// If a write to the journal has failed, logs that and waits for the sync(2) of `ticket` instead.
+/// Once the ticket is complete, no journal is needed and the error does not matter.
 fn wait_on_error(dir: &Path, journaled: io::Result<()>, ticket: &Ticket) {
     if let Some(e) = journaled.err().filter(|_| !ticket.is_complete()) {
         log_warn!(e, "{}: waiting for sync", outer_path(dir));

@@ -54,6 +54,7 @@ pub(super) struct KeyDigests {
 }
 
 impl KeyDigests {
+    /// Combines the digests of all keys into one digest for the range.
     pub fn sum(&self) -> DigestSum {
         let sums = self.items.iter().map(|(_, sum)| *sum);
         sums.fold(DigestSum::default(), DigestSum::with)

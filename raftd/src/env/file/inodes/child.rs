@@ -100,7 +100,8 @@ fn serve(mut raftd: UnixStream, mut sync: impl FnMut()) -> io::Result<()> {
     }
 }
 
-/// Whether this system needs sync(2).
+/// Whether the sync process (or the simulator's stand-in) exists, which is so only on a system that
+/// needs sync(2) to make new inodes durable.
 pub(super) fn is_running() -> bool {
     CHILD.get().is_some() || simulated_sync().is_some()
 }

@@ -146,7 +146,8 @@ impl Journal {
     }
 }
 
-/// Writes to a part of a file that is still a hole, or beyond its end.
+/// Writes `bytes` at offset `at`, but skips them if they are all zeros, to keep the file sparse.
+/// The range must still be a hole, or lie beyond the end of the file.
 fn write_unless_zeros(file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
     if is_zeros(bytes) {
         Ok(())
@@ -289,6 +290,8 @@ impl Findings {
         Ok(found)
     }
 
+    /// Reads journal `id` up to its first incomplete record, and adds to `lost` each file in it
+    /// that is missing from the data directory.
     fn read(&mut self, root: &Path, id: Id) -> io::Result<()> {
         let name = format!("{DIR}/{PREFIX}{id:016x}");
         let file = read_retrying(&name, || File::open(path(root, id)))?;

@@ -130,6 +130,7 @@ impl Drop for Registration {
 pub struct Ticket(Option<(Arc<Registrar>, u64)>);
 
 impl Ticket {
+    /// Whether the sync(2) that this ticket waits for is done.
     pub fn is_complete(&self) -> bool {
         let round = self.0.as_ref();
         round.is_none_or(|(registrar, round)| registrar.state.lock().completed >= *round)
@@ -157,6 +158,8 @@ impl Registrar {
         all.iter().find(|one| path.starts_with(&one.root)).cloned()
     }
 
+    /// Asks the thread for another round of sync(2), and returns a ticket that completes with it.
+    /// A round in progress does not count, because it may miss the caller's new inodes.
     pub fn request(self: &Arc<Self>) -> Ticket {
         let mut state = self.state.lock();
         state.requested = state.begun + 1;
@@ -188,6 +191,8 @@ impl Registrar {
         self.take(spares::DIRS, rename).is_some()
     }
 
+    /// Claims a spare file or directory among `slots`, and puts it to use with `rename`.  Requests
+    /// new spares if few are left.  None if there is no spare or `rename` fails.
     fn take<T>(
         self: &Arc<Self>,
         slots: Range<Slot>,
@@ -240,6 +245,8 @@ impl Registrar {
         Ok(())
     }
 
+    /// Creates an empty journal from a spare file, whose inode is known to survive fsck(8), and
+    /// makes its name durable.  Fails if there is no spare.
     fn new_journal(self: &Arc<Self>, journals: &mut Journals) -> io::Result<Journal> {
         let id = journals.next_id;
         journals.next_id = id.wrapping_add(1);
@@ -250,6 +257,8 @@ impl Registrar {
         Ok(Journal { id, file, len: 0 })
     }
 
+    /// The thread's loop: runs a round of sync(2) whenever one is requested, and wakes the threads
+    /// that wait for it.  A failed round is repeated.
     fn run(&self) {
         while let Some(round) = self.next_round() {
             if let Err(e) = self.round() {
@@ -275,6 +284,8 @@ impl Registrar {
         Some(state.begun)
     }
 
+    /// Has sync(2) called once, after which all earlier inodes survive fsck(8).  So it then removes
+    /// the earlier journals, and makes available the spare files that it created before the call.
     fn round(&self) -> io::Result<()> {
         let dir = self.root.join(DIR);
         let mut journals = self.journals.lock();

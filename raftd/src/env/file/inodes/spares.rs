@@ -45,6 +45,7 @@ fn path(dir: &Path, slot: Slot) -> PathBuf {
     dir.join(slot.to_string())
 }
 
+/// The name of a spare file whose inode is not yet known to survive fsck(8).
 fn new_path(dir: &Path, slot: Slot) -> PathBuf {
     dir.join(format!("{slot}.new"))
 }
@@ -79,7 +80,8 @@ pub fn prepare(dir: &Path, slot: Slot) -> io::Result<()> {
     options.open(new_path(dir, slot)).map(drop)
 }
 
-/// Makes a prepared file a spare, once it is registered.
+/// Gives a prepared file its name as a spare.  Call it only after a sync(2) has made its inode
+/// durable.
 pub fn publish(dir: &Path, slot: Slot) -> io::Result<()> {
     fs::rename(new_path(dir, slot), path(dir, slot))
 }
