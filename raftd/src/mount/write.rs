@@ -88,16 +88,21 @@ impl Client {
             return self.reply(id, 0, Err(FsError::Io));
         }
         let overwrites = self.mounts.overwrites(&op);
-        let write = WriteFacts {
+        let mut write = WriteFacts {
             sync,
             append: matches!(op, Op::Write { at, .. } if at.is_end()),
             async_append: self.conf.async_append,
             on_bulk: request.channel == ChannelKind::Bulk,
             overwrites,
-            needs_copy: overwrites && self.mounts.needs_copy(&op, bulk.len()),
-            long_queue: matches!(op, Op::Write { ino, .. } if self.mounts.long_queue(ino).is_some()),
             ..WriteFacts::default()
         };
+        // These two facts can wait for the metadata, so they are read only if they matter.
+        if write.returns() != Returns::WhenApplied {
+            write.long_queue =
+                matches!(op, Op::Write { ino, .. } if self.mounts.long_queue(ino).is_some());
+            write.needs_copy =
+                overwrites && !write.long_queue && self.mounts.needs_copy(&op, bulk.len());
+        }
         let has_minfree = || matches!(minfree::get(&self.mounts.view()), Ok(Some(_)));
         let request = MutationRequest {
             id,
