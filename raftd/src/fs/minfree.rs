@@ -17,6 +17,9 @@
 //! The proposer marks the operations of other users (`Origin::UNPRIVILEGED`), and apply executes
 //! them with a smaller capacity.  Data and metadata share the disks, so a reserved inode also
 //! reserves a block, and users get no inode once they have no block left.
+//!
+//! The reserved space counts as free in dfsctl status and the metrics, but as used for the warnings
+//! of dfsctl health and for dropping snapshots.
 
 use super::superblock::{Capacity, Superblock};
 use crate::meta::schema::MINFREE;

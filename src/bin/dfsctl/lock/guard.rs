@@ -22,6 +22,8 @@
 //! | a signal ends a part of the command | unless it was that | after STOP_LIMIT, or `kill_at` |
 //! | the guard dies                      | never              | at once, from the sentinel     |
 //!
+//! If the guard is killed, the lock is not released, and expires with the lease.
+//!
 //! While the command runs, the main thread waits for nothing but events and these times.
 
 use super::channel::{receive, Processes, Rest};
