@@ -19,6 +19,9 @@
 //! It runs as _dfsd, with CAP_DAC_READ_SEARCH in order to traverse any directory.  That would also
 //! let it read any file, so seccomp allows only opens with O_PATH, and landlock denies all others
 //! too.  It has no chroot, which would keep the mount busy.  It reports no error but ESTALE.
+//!
+//! Without that capability it cannot reach every directory.  If another node renames one that it
+//! cannot reach, the kernel detaches the mounts below it, and getcwd(3) can fail there.
 
 use common::log::reason;
 use common::lookup::{Reach, DONE, PATH_LEN_MAX, STALE, UNANSWERED};

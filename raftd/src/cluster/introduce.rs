@@ -27,6 +27,8 @@
 //!
 //! Each signer has either joined before the member's absence and is pinned there, or has joined
 //! later and passed on its own chain.  The pin is checked when the member has caught up (pins.rs).
+//! If this node has no chain that the member can verify, the member accepts it only once a third
+//! node, which the member knows, is up.
 
 use super::membership::{find_member, is_departing, POLL_INTERVAL};
 use crate::env::clock::{sleep, tick};

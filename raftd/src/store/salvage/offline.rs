@@ -19,7 +19,8 @@
 //! committed.  After a crash those often have the last acknowledged writes.
 //!
 //! A database that is damaged or of format 1 cannot be read in place.  It is copied to the staging
-//! directory of a salvage and repaired there, as in a dry run.
+//! directory of a salvage and repaired there, as in a dry run.  That fails if the data directory is
+//! read-only or full; a copy of it on another disk can then be exported.
 
 use super::database::Database;
 use super::install::{self, Stage, STAGED_META};

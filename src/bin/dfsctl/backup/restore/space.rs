@@ -16,7 +16,8 @@
 //!
 //! A file is normally written beside the one that it replaces.  A removed file leaves its quota
 //! only when all nodes have released it.  So under a tight quota the restore waits for that, and
-//! if that is not enough, it removes some files before it writes their replacements.
+//! if that is not enough, it removes some files before it writes their replacements.  Such a file
+//! is absent meanwhile, and other programs can get EDQUOT while the restore uses up the quota.
 
 use super::plan::Plan;
 use super::quota::{covers, Allocation, Balances, Release, Transfer};
