@@ -30,6 +30,9 @@
 //! A thread has one request at a time, so its next request proves that it has processed a reply.
 //! The kernel accepted that reply if the request was sent after the last invalidation.  That is
 //! certain if the thread's previous request was answered after the invalidation.
+//!
+//! One gap remains.  If another node truncates a file during local writes, reads and seeks may use
+//! the old size, unless the file was just opened or locked, or the mount is `strict`.
 
 use super::access::Access;
 use super::attr_readers::AttrReaders;

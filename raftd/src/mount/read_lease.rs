@@ -14,6 +14,10 @@
 
 //! Shares this node's read lease (raft/read_lease/) with fused, which then opens unchanged files
 //! and reports missing names without a request.
+//!
+//! On a follower, an open and each component of its path can still cost a round trip: after an idle
+//! period, and for up to two seconds after another node has changed that file or directory.
+//! Snapshots, administration and changes to other files can also briefly slow reads.
 
 use super::Client;
 use crate::fs::inode_set::InodeSet;

@@ -19,6 +19,9 @@
 //! (state/kernel_cache.rs).  And without a quorum, a directory's attributes come from the local
 //! state.  So until the kernel has certainly accepted current ones, fused refuses what the old
 //! permissions allow and the current ones do not.  Any other result is the kernel's.
+//!
+//! After a remote change of permissions, users of idmapped mounts and the kernel's NFS server can be
+//! refused wrongly, until the file has been unchanged for a second.
 
 use crate::ops::cred::IsMember;
 use crate::ops::process_table::NOTICED;

@@ -31,6 +31,9 @@
 //!                         96   4  frames that are checkpointed
 //!                        100  36  read marks and locks
 //! ```
+//!
+//! A transaction that must rebuild the index can fail if its user may not write X-shm, or if another
+//! thread of its process begins a checkpoint.
 
 use crate::ops::errno::errno;
 use crate::ops::Ops;

@@ -32,6 +32,9 @@
 //!
 //! The table of owners, which a successor inherits, has a guard only while the index may be used.
 //! raftd may have granted more, so a recall is answered even without a guard.
+//!
+//! So a read can have to wait for the readers on the mount that wrote last: after the death of a
+//! committing writer, and also after a large rollback or a restart of fused.
 
 use super::sqlite::{blocking_locks, guard_end, Need, GUARD_OWNER, IN_USE, PENDING, READ, RECOVER};
 use super::{header, LockIn};

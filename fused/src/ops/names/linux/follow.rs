@@ -24,6 +24,13 @@
 //! The table of dentries then has the new name, so only the lookup process can tell.
 //!
 //! A failed lookup of a moved directory's old name detaches the mounts below it (d_invalidate).
+//!
+//! Following a move can fail under overload, or if programs use both paths.  It does not protect
+//! mounts that are on a `strict` mount or a bind mount, or that exist only in another namespace.
+//!
+//! While a file stays cached after a remote change of owner, a change of its attributes can fail
+//! with EPERM through an idmapped mount.  So can a change that needs a capability, if the caller is
+//! outside dfsd's PID namespace.
 
 use super::dentry_table::Name;
 use crate::ops::{Ops, Ticket};
