@@ -131,8 +131,9 @@ pub fn data_dir(path: &Path, user: User) -> Result<(), String> {
     }
 }
 
-/// The error for a data directory of another user.  A change of owner would damage the files of
-/// other programs, or let a node whose disk is not mounted start empty.
+/// The error for a data directory of another user; `operand` is `path` as it appears in a command.
+/// dfsd leaves the change of owner to the operator: it could damage the files of other programs, or
+/// let a node whose disk is not mounted start empty.
 fn wrong_owner(path: &Path, operand: &str) -> String {
     let advice = if path.join(IDENTITY).is_file() {
         format!("run chown -R {DFSD_USER} {operand}")

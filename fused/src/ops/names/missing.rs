@@ -30,6 +30,7 @@ pub struct MissingNames {
 }
 
 impl MissingNames {
+    /// Records that `dir` lacks `name`.  A full table is cleared first, which only costs lookups.
     pub fn insert(&mut self, dir: InodeNo, name: &[u8]) {
         if self.entered >= NAMES_MAX {
             *self = MissingNames::default();

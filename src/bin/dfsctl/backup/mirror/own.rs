@@ -249,7 +249,7 @@ pub fn is_unused(top: &Dir) -> io::Result<bool> {
     Ok(is_unused)
 }
 
-/// Whether lost+found is an empty directory.
+/// Whether `top` has an empty lost+found, as a new file system does.  A mirror leaves that alone.
 pub fn is_spare(top: &Dir) -> bool {
     let dir = top.open_dir(LOST_FOUND);
     let mut is_empty = true;
