@@ -370,21 +370,25 @@ fn round_trips_of_changes() {
     });
 }
 
-/// A writer that changes one file after another waits for few revocations: after four, the leader
-/// excludes the whole block of inode numbers.
+/// A writer that changes one file after another waits for five revocations, and then for at most
+/// one a second.  The first change ends an idle period of the write set, and four in the next period
+/// exclude the whole block of inode numbers.  Each later period has to exclude the block again.
 fn far_reader_rarely_delays_writer() {
     let test = Test::new();
     let [leader, reader, _] = test.hosts();
     let files = Vec::from_iter((0..30).map(|number| test.add_file(leader, &format!("{number}"))));
     test.make_far_holder(reader, "0");
-    let mut delayed = 0;
+    let mut delayed_at = Vec::new();
     for ino in files {
         let (_, took) = timed(|| test.call(leader, setattr(ino, None)).expect("setattr"));
-        delayed += u32::from(took > FAR / 2);
+        if took > FAR / 2 {
+            delayed_at.push(now());
+        }
         sleep(ms(80));
     }
-    if !(1..=5).contains(&delayed) {
-        fail!("read lease: {delayed} changes have waited for a revocation");
+    let mut later = delayed_at.windows(2).skip(4);
+    if delayed_at.is_empty() || later.any(|pair| pair[1] - pair[0] < secs(1)) {
+        fail!("read lease: changes have waited for a revocation at {delayed_at:?}");
     }
     test.cluster.finish();
 }
