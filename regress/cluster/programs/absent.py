@@ -93,7 +93,8 @@ STALLED = "no quorum: committed entries are not applied: check the disk"
 fd, before = held(), logged(3, STALLED)
 subprocess.check_call(["fsfreeze", "-f", f"{CLUSTER}/n3/db"])
 try:
-    toucher = subprocess.Popen(["touch", "-c", f"{C}/held"])
+    # By descriptor: a lookup might wait too, and the change would then be refused at once.
+    toucher = subprocess.Popen(["touch", "-"], stdout=fd)
     eventually(lambda: logged(3, STALLED) > before)
     requests = does(3, "-j", "show", "requests")
 finally:
