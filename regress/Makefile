@@ -90,6 +90,7 @@ thorough: setup before
 	ROUNDS=100 SEED=$$(date +%s) sh cluster/rotany.sh
 	ROUNDS=20 sh cluster/turnkills.sh
 	ROUNDS=5 sh cluster/surviveload.sh
+	CYCLES=16 sh cluster/surviveload.sh
 	for fs in ext4 xfs btrfs; do \
 	    DISKFS=$$fs ROUNDS=30 sh cluster/powercut.sh && \
 	    DISKFS=$$fs sh cluster/diskfull.sh && \

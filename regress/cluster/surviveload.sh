@@ -17,6 +17,7 @@
 # once and none fails.  When fused is killed, or with "ahead yes", every loss is reported.
 #
 #	ROUNDS=number	repetitions of each fault on each node (1)
+#	CYCLES=number	directories on each node in which names keep changing (1)
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"

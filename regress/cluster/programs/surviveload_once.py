@@ -21,6 +21,8 @@ import restarts
 from nodes import MOUNTS, A, check, everywhere, get, put, same
 from restarts import Worker
 
+CYCLES = int(os.environ.get("CYCLES", "1"))
+
 
 def append(path, tag):
     fd = os.open(path, os.O_WRONLY | os.O_APPEND)
@@ -70,7 +72,10 @@ for node, mount in enumerate(MOUNTS, 1):
     for tag in f"{node}a", f"{node}b":
         appenders[tag] = Worker(append, f"{mount}/log", tag)
     makers[node] = Worker(make_directories, f"{mount}/made{node}")
-    others += Worker(cycle_names, f"{mount}/cycle{node}"), Worker(overwrite, f"{mount}/file{node}")
+    others.append(Worker(overwrite, f"{mount}/file{node}"))
+    for cycle in range(CYCLES):
+        os.mkdir(f"{mount}/cycle{node}/{cycle}")
+        others.append(Worker(cycle_names, f"{mount}/cycle{node}/{cycle}"))
 workers = [*appenders.values(), *makers.values(), *others]
 
 restarts.all_go_on(workers)
@@ -89,5 +94,6 @@ for mount in MOUNTS:
         check(found[tag] == list(range(steps[worker])), mount, tag, len(found[tag]), steps[worker])
     for node, worker in makers.items():
         same(len(os.listdir(f"{mount}/made{node}")), steps[worker], mount)
-        same(os.listdir(f"{mount}/cycle{node}"), [], mount)
+        for cycle in range(CYCLES):
+            same(os.listdir(f"{mount}/cycle{node}/{cycle}"), [], mount)
 print(sum(steps.values()), "steps without an error")

@@ -259,7 +259,7 @@ impl Ops {
             ticket.deadline = ticket.deadline.min(Instant::now() + FALLBACK_TIMEOUT);
             ops.after_inode_notified(ino, ticket, move |ops, _| {
                 if waits_at_gate && out.is_ok() {
-                    ops.pass_gate(ino, |ops, passed| reply(ops, passed.and(out)))
+                    ops.pass_gate(pid, ino, |ops, passed| reply(ops, passed.and(out)))
                 } else {
                     reply(ops, out)
                 }

@@ -58,9 +58,12 @@ const REVALIDATIONS_MAX: usize = 8;
 const REVALIDATION_TIME: Duration = Duration::from_millis(200);
 /// How long a GETATTR waits without progress.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// The same for a thread that has given up before, since a second ESTALE would reach the program.
+/// Its retry passes the gates before it takes a lock, so another waiter must give up first.
+const RETRY_PATIENCE: Duration = Duration::from_secs(3);
 /// The most that a name gets whose TTL ends with the lease.
 const SHORT_NAME_TTL: Duration = Duration::from_millis(700);
-/// The tables of revalidating threads are cleared at this size.
+/// The tables of threads are cleared at this size.
 const THREADS_MAX: usize = 4096;
 
 #[derive(Default)]
@@ -79,6 +82,8 @@ pub struct Gates {
     stale_files: HashMap<InodeNo, bool>,
     /// The deferred replies that check their gate again.
     waiters: Vec<ReqId>,
+    /// The threads that have given up at a gate since there were last no stale names.
+    retrying: HashSet<u32>,
     /// The number of completed invalidations of names.
     notified: u64,
     /// Until then, the lookup process may be revalidating.
@@ -91,6 +96,8 @@ pub struct Gates {
 /// A GETATTR at a closed gate.
 struct Waiter {
     dir: InodeNo,
+    thread: u32,
+    patience: Duration,
     deadline: Instant,
     /// The first stale name and `Gates::notified` at the last check, and since when they are the same.
     seen: (Option<Name>, u64),
@@ -123,6 +130,19 @@ impl Gates {
     fn is_clear(&self, dir: InodeNo) -> bool {
         let has_stale_files = !self.stale_files.is_empty() && self.names.is_gate(dir);
         !has_stale_files && !self.names.has_stale(dir)
+    }
+
+    /// How long `thread` may wait at a gate without progress.  Also forgets the retrying threads
+    /// once no name is stale.
+    fn patience(&mut self, thread: u32) -> Duration {
+        if self.names.is_settled() || self.retrying.len() >= THREADS_MAX {
+            self.retrying.clear();
+        }
+        if self.retrying.contains(&thread) {
+            RETRY_PATIENCE
+        } else {
+            PATIENCE
+        }
     }
 
     /// The TTL for the attributes of `ino`, whose permissions the lease guarantees for `leased`.
@@ -259,12 +279,19 @@ impl Ops {
     }
 
     /// Calls `then` once the kernel can use nothing stale in `dir`.
-    pub(in crate::ops) fn pass_gate(&self, dir: InodeNo, then: impl OnResume) {
-        if lock(&self.state).names.gates.is_clear(dir) {
+    pub(in crate::ops) fn pass_gate(&self, thread: u32, dir: InodeNo, then: impl OnResume) {
+        let mut state = lock(&self.state);
+        let gates = &mut state.names.gates;
+        let patience = gates.patience(thread);
+        let is_clear = gates.is_clear(dir);
+        drop(state);
+        if is_clear {
             return then(self, Ok(()));
         }
         self.check_gate(Waiter {
             dir,
+            thread,
+            patience,
             deadline: self.deadline(),
             seen: (None, u64::MAX),
             since: Instant::now(),
@@ -273,7 +300,7 @@ impl Ops {
     }
 
     /// Completes a GETATTR that waits at a closed gate if its directory is clear, and fails it at
-    /// its deadline or, with ESTALE, after `PATIENCE` without progress.  Otherwise checks again
+    /// its deadline or, with ESTALE, after its patience without progress.  Otherwise checks again
     /// after `POLL`, and has the lookup process look up the stale names if the notifier is stuck.
     fn check_gate(&self, mut waiter: Waiter) {
         let mut guard = lock(&self.state);
@@ -297,13 +324,14 @@ impl Ops {
         // During an outage, the lock is held by a call that waits for raftd.
         let is_clear = gates.is_clear(dir);
         let has_quorum = *quorum;
-        let is_stuck = now > waiter.since + PATIENCE && !stale.is_empty();
+        let is_stuck = now > waiter.since + waiter.patience && !stale.is_empty();
         let may_give_up = is_stuck && has_quorum && !guard.takeover.is_outage();
         let result = if is_clear {
             Ok(())
         } else if now >= waiter.deadline {
             Err(Errno::EIO)
         } else if may_give_up && (dir != InodeNo::ROOT || !guard.names.gates.has_lapsed()) {
+            guard.names.gates.retrying.insert(waiter.thread);
             Err(Errno::ESTALE)
         } else {
             let due = stale.into_iter().filter(|_| now >= waiter.since + POLL);
