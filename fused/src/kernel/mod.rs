@@ -122,7 +122,7 @@ pub fn open(
         let served = session.run();
         relay::flush();
         served?;
-        // On OpenBSD, wait until the kernel has finished the unmount, but not for ever.
+        // On OpenBSD, wait up to TEARDOWN_TIMEOUT for the kernel to finish the unmount.
         teardown.map(|ended| ended.recv_timeout(TEARDOWN_TIMEOUT));
         Ok(())
     })

@@ -242,8 +242,8 @@ impl Invalidations {
     }
 
     /// Blocks until replies wait for the kernel's lock of an inode, and calls `pass`, which must
-    /// return once that lock has been free.  Returns the replies to resume now; the others go on to
-    /// wait for the inode's queued invalidation.
+    /// return once that lock has been free.  Returns the replies to resume now.  Each remaining
+    /// reply then waits for the inode's queued invalidation.
     pub fn pass_inode_lock(&self, pass: impl Fn(InodeNo)) -> Vec<ReqId> {
         let mut queue = lock(&self.inode_locks);
         loop {

@@ -183,7 +183,7 @@ impl Lmdb {
         Ok(())
     }
 
-    /// Describes the first corrupt record that was found, and counts the others; None without any.
+    /// Describes the first corrupt record found, and counts the further ones; None without any.
     pub fn alarm(&self) -> Option<String> {
         let damaged = self.damaged.lock();
         let first = damaged.first()?;

@@ -252,7 +252,7 @@ impl Client {
     }
 
     /// Whether `op` must fail because it may have been made under a lock that is lost.  This covers
-    /// only losses that the log has no record of; apply refuses the others itself.
+    /// only losses that the log has no record of; after a logged loss, apply refuses `op` itself.
     pub(super) fn is_under_lost_lock(&self, op: &Op) -> bool {
         if op.is_mutation() && self.mounts.is_fenced() {
             return true;

@@ -164,7 +164,7 @@ impl Relay {
     }
 
     /// Queues a line for syslogd.  Each role (a program, or all helpers together) has its own share
-    /// of the queue, so that one cannot crowd out the others.  A line beyond it is counted as lost.
+    /// of the queue, so that no role can fill it.  A line beyond that share is counted as lost.
     fn push(&mut self, name: String, pid: u32, priority: Priority, line: &str) {
         let max = match priority {
             Priority::Crit => SHARE + FATAL_RESERVE,

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Decodes a WRITE request: who writes, and whether the data come from the page cache.
+//! Decodes a WRITE request: the writing process, and whether the data come from the page cache.
 
 use super::Device;
 use crate::kernel::convert::{errno, sent_cred};

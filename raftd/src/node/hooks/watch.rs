@@ -88,7 +88,7 @@ impl Watch {
         self.woken.notified().await;
     }
 
-    /// Forgets the registered inodes and names, at the start of a walk that registers them anew.
+    /// Forgets the registered inodes and names, at the start of a walk that registers them again.
     pub fn clear(&self) {
         let mut filter = self.filter.lock();
         filter.inodes.clear();

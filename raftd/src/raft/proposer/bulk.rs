@@ -134,7 +134,7 @@ impl BulkWindow {
 
     /// Records the `latency` of any committed proposal of this node, and marks its `permit`, if it
     /// has one, as committed.  `route` changes with the leader, and the lowest latency is then
-    /// measured anew.
+    /// measured again.
     pub fn committed(&self, permit: Option<&mut BulkPermit>, route: u64, latency: Duration) {
         let mut meter = self.meter.lock();
         let old = meter.shortest.filter(|_| meter.route == route);

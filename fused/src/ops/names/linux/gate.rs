@@ -58,7 +58,7 @@ const REVALIDATIONS_MAX: usize = 8;
 const REVALIDATION_TIME: Duration = Duration::from_millis(200);
 /// How long a GETATTR waits without progress.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// The same for a thread that has given up before, since a second ESTALE would reach the program.
+/// The patience of a thread that has given up before, since a second ESTALE reaches the program.
 /// Its retry passes the gates before it takes a lock, so another waiter must give up first.
 const RETRY_PATIENCE: Duration = Duration::from_secs(3);
 /// The most that a name gets whose TTL ends with the lease.

@@ -142,7 +142,7 @@ impl Flusher {
         Ok(())
     }
 
-    /// Whether the pending record at position `at` may be written before the others.  A purge may,
+    /// Whether the pending record at position `at` may be written out of order.  A purge may,
     /// if it covers no pending entry.  A vote must be first in the queue: its completion tells
     /// openraft that all earlier appends are durable.
     fn can_overtake(&self, record: &Record, at: usize) -> bool {
