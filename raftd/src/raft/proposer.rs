@@ -33,15 +33,15 @@
 //! coming, a Nop is queued as a probe: if the leader has dropped anything before it, its verdict is
 //! a gap.
 //!
-//! Speculative operations (proposer/speculative.rs) have no deadline.  An operation that the state
+//! Speculative operations (proposer/ahead.rs) have no deadline.  An operation that the state
 //! machine has refused because of another node's delegation waits here until that delegation ends,
 //! and so do all operations behind it.
 
+mod ahead;
 mod bulk;
 pub mod journal;
 mod resume;
 mod send;
-mod speculative;
 mod timer;
 mod window;
 

@@ -34,7 +34,7 @@
 //! | `sync` | close(2) and fsync(2) |
 //! | `loss` | reports acknowledged mutations that cannot be committed |
 //! | session/delegation/ | acquires, returns and recalls write delegations |
-//! | raft/proposer/speculative.rs | keeps acknowledged mutations until their commit |
+//! | raft/proposer/ahead.rs | keeps acknowledged mutations until their commit |
 
 mod loss;
 mod speculate;

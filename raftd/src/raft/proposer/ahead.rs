@@ -12,7 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Proposals that were executed speculatively, under a delegation (session/delegation/).
+//! The proposer's part of `ahead yes` (mount/ahead/): proposals that were executed speculatively,
+//! under a delegation (session/delegation/).
 //!
 //! The speculative state must include every pending mutation.  So an ordinary mutation stops
 //! speculation, which can begin again when no mutation is pending.
