@@ -882,7 +882,9 @@ fn script(log: &mut Log) {
 fn documented_tags() -> BTreeSet<char> {
     let source = include_str!("../../raftd/src/meta/schema.rs");
     let constants = source.lines().filter(|line| line.starts_with("pub const"));
-    let literals = constants.filter_map(|line| line.split(" = b").nth(1));
+    let values = constants.filter_map(|line| line.split(" = ").nth(1));
+    let literals =
+        values.filter_map(|value| value.trim_start_matches("VersionedTag(").strip_prefix('b'));
     let tags = literals.filter_map(|literal| literal.chars().nth(1));
     tags.filter(|tag| *tag != '!').collect()
 }

@@ -246,26 +246,25 @@ fn a_later_snapshot_does_not_prevent_an_adoption() {
 #[test]
 fn a_salvage_prefers_the_recorded_owner_to_an_outdated_orphan() {
     use raftd::fs::fsck;
-    use raftd::meta::schema::{key, INODE};
     let mut m = Model::new();
     let (old, id) = saved_file(&mut m);
     m.run(unlink(ROOT, "f"), b"").unwrap();
     let stray =
         m.t.meta
             .read()
-            .get(&key(INODE, old.0))
+            .get(&raw_inode_key(old.0))
             .unwrap()
             .unwrap()
             .to_vec();
     m.release();
     let new = m.create("f");
     m.adopt(new, id, old).unwrap();
-    m.t.meta.write().put(&key(INODE, old.0), stray);
-    m.t.meta.write().delete(&key(INODE, new.0)).unwrap();
+    m.t.meta.write().put(&raw_inode_key(old.0), stray);
+    m.t.meta.write().delete(&raw_inode_key(new.0)).unwrap();
     assert_eq!(fsck::snapshots::remove_all(&m.t.meta).unwrap(), []);
     let v = m.t.meta.read();
     assert_eq!(file::owner(&v, old).unwrap(), Some(new));
-    assert_eq!(v.get(&key(INODE, old.0)).unwrap(), None);
+    assert_eq!(v.get(&raw_inode_key(old.0)).unwrap(), None);
 }
 
 #[test]

@@ -33,6 +33,7 @@ use raftd::fs::{
     OpError, Outcome, Reply, Verdict,
 };
 use raftd::meta::digest::DigestSum;
+use raftd::meta::versioned::RawAccess;
 use raftd::meta::{digest_of, schema, Meta, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -59,6 +60,16 @@ const LEASE: Duration = Duration::from_secs(10);
 const USER: Cred = Cred { uid: 10, gid: 20 };
 const OTHER: Cred = Cred { uid: 11, gid: 21 };
 const SUPER: Cred = Cred { uid: 0, gid: 0 };
+
+/// The raw access of the tests that damage records.
+#[derive(Clone, Copy)]
+struct Tampering;
+
+impl RawAccess for Tampering {}
+
+fn raw_inode_key(ino: u64) -> [u8; 9] {
+    schema::key(schema::INODE.byte(Tampering), ino)
+}
 
 /// One node's file system and its applied index.
 struct Tree {
@@ -1427,7 +1438,7 @@ fn wrong_counters_are_recounted() {
     let mut file = inode::load(&t.meta.read(), f).unwrap();
     let size = file.size();
     file.contents = Contents::Backing { size, blocks: 0 };
-    let key = schema::key(schema::INODE, f.0);
+    let key = raw_inode_key(f.0);
     t.meta.write().save(&key, &file, "inode").unwrap();
     let e = t.effects(setattr(f, self::size(5000)));
     assert!(e.changes.contains(&Change::Miscounted));

@@ -19,12 +19,23 @@
 use super::quarantine::kill_at_each_step;
 use super::*;
 use raftd::fs::superblock;
-use raftd::meta::schema;
+use raftd::meta::schema::{key, FILE, INODE};
+use raftd::meta::versioned::RawAccess;
 use raftd::store::salvage;
 
 const PAGE: usize = 4096;
 const ENTRY: u8 = 4;
 const PAYLOAD: u8 = 3;
+
+/// The raw access of the tests that damage records.
+#[derive(Clone, Copy)]
+struct Tampering;
+
+impl RawAccess for Tampering {}
+
+fn raw_inode_key(ino: u64) -> [u8; 9] {
+    key(INODE.byte(Tampering), ino)
+}
 
 /// The contents of all files, by path.
 type Files = BTreeMap<String, Vec<u8>>;
@@ -381,7 +392,7 @@ fn only_the_damaged_record_is_lost() {
     change(&dir.join("meta/data.mdb"), |bytes| {
         // A small file, the inode of a large one, and one of the two records of a name.
         let name = [&b"d"[..], &2u64.to_be_bytes(), b"file5"].concat();
-        for what in [&b"<old 4>"[..], &schema::key(schema::INODE, 6), &name] {
+        for what in [&b"<old 4>"[..], &raw_inode_key(6), &name] {
             for at in places(bytes, what) {
                 bytes[at + 3] ^= 1;
             }
@@ -416,10 +427,9 @@ fn changed_owners(dir: &Path) -> (Files, InodeNo, InodeNo) {
 
 #[test]
 fn lost_records_of_files_that_have_changed_their_owner() {
-    use raftd::meta::schema::{key, FILE, INODE};
     let scratch = Scratch::new();
     let (want, emptied, restored) = changed_owners(&scratch.node());
-    let [former, owner] = [emptied, restored].map(|ino| key(INODE, ino.0));
+    let [former, owner] = [emptied, restored].map(|ino| raw_inode_key(ino.0));
     let record = key(FILE, emptied.0);
     for lost in [&[][..], &[record], &[owner], &[former], &[record, owner]] {
         let dir = scratch.copy();

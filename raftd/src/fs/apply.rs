@@ -16,6 +16,7 @@
 //! at all: its session, its sequence number, delegations and lock fencing.
 
 use super::batch::Step;
+use super::data_queue::DataQueue;
 use super::effects::{Change, Delegation, Effects, Outcome, Reply, Verdict};
 use super::error::OpError;
 use super::execution::{ExecOptions, Execution};
@@ -24,8 +25,8 @@ use super::inode_set::InodeSet;
 use super::namespace::directory;
 use super::op::{Class, Command, Op};
 use super::superblock::{self, Superblock};
-use super::versioned::RawAccess;
 use super::{absence, delegation, lock, minfree, revoked, session, trim};
+use crate::meta::versioned::RawAccess;
 use crate::meta::{MetaResult, WriteView};
 use common::fs::{Cred, FsError, InodeNo, SessionId, Time, S_IFDIR};
 use common::transaction::Abort;
@@ -224,7 +225,8 @@ fn execute(
         index,
         time: cmd.time,
         sup,
-        effects: Effects::default(),
+        data: DataQueue::default(),
+        changes: Vec::new(),
         extent_budget: trim::STEP,
         miscounted: false,
         checksum_files: 0,
@@ -253,7 +255,7 @@ fn execute(
             if exec.sup != sup && !options.is_speculative {
                 superblock::save(exec.tx, &exec.sup)?;
             }
-            Ok((Ok(reply), exec.effects))
+            Ok((Ok(reply), exec.into_effects()))
         }
         Err(OpError::Fs(e)) => {
             debug_assert_eq!(exec.tx.digest(), digest, "a failure changed records");

@@ -14,13 +14,13 @@
 
 //! Writing and truncating files.  A small file is stored inline in its inode record; when it
 //! outgrows that, it spills to a backing file and stays there.  Changes to backing files are only
-//! described here, as `DataOp`.
+//! queued here; see `data_queue`.
 
-use super::effects::{Change, DataOp, Reply};
+use super::data_queue::Unshared;
+use super::effects::{Change, Reply};
 use super::error::OpResult;
 use super::execution::Execution;
 use super::extent::{self, Allocation, Freed};
-use super::file::FileNo;
 use super::file_limit::checksum_files;
 use super::inode::{self, Contents, Inode};
 use super::op::WriteAt;
@@ -98,13 +98,12 @@ impl Execution<'_, '_> {
         let limits = self.admit_write(blocks, offset < inode.size() && plan.blocks < blocks)?;
         let copies = self.plan_copies(ino, inode, Overwrite::Write(offset..end), plan.blocks)?;
         self.allocate(ino, inode, &plan, end)?;
-        self.make_copies(copies)?;
+        let file = self.make_copies(copies)?;
         self.count_write(&limits)?;
         if let Contents::Backing { size, .. } = &mut inode.contents {
             *size = end.max(*size);
         }
-        let ino = inode.file(ino);
-        self.effects.data.push(DataOp::Write { ino, offset });
+        self.data.write(&file, offset);
         Ok(())
     }
 
@@ -162,27 +161,27 @@ impl Execution<'_, '_> {
         let plan = self.plan(ino, inode, 0..0)?;
         let copies = self.plan_copies(ino, inode, Overwrite::Clear(new..inode.size()), 0)?;
         self.allocate(ino, inode, &plan, new)?;
-        self.make_copies(copies)?;
-        Ok(self.set_backing_size(inode.file(ino), inode, new)?)
+        let file = self.make_copies(copies)?;
+        Ok(self.set_backing_size(&file, inode, new)?)
     }
 
-    /// Resizes the backing file `ino` of `inode`, and frees the blocks beyond its new end.  The
-    /// caller must make sure that no snapshot still reads the part that is cut off.
+    /// Resizes the backing file of `inode`, and frees the blocks beyond its new end.
     pub(super) fn set_backing_size(
         &mut self,
-        ino: FileNo,
+        file: &Unshared,
         inode: &mut Inode,
         new: u64,
     ) -> MetaResult<()> {
         if let Contents::Backing { size, blocks } = &mut inode.contents {
             if new < *size {
+                let ino = file.number();
                 let freed = self.free_beyond(ino, new)?;
                 *blocks = self.blocks_left(ino, *blocks, &freed)?;
                 self.release_blocks(inode.tree, &freed)?;
             }
             *size = new;
         }
-        self.effects.data.push(DataOp::Truncate { ino, size: new });
+        self.data.truncate(file, new);
         Ok(())
     }
 
@@ -234,7 +233,7 @@ impl Execution<'_, '_> {
                     size: contents.len() as u64,
                     blocks: plan.blocks,
                 };
-                self.effects.data.push(DataOp::Spill { ino, contents });
+                self.data.create(ino, contents);
                 self.notify(Change::Spilled { ino });
             }
             Contents::Backing { blocks, .. } => *blocks += plan.blocks,

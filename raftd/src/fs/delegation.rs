@@ -98,8 +98,8 @@ fn ino_range(v: &View<'_>, session: SessionId) -> MetaResult<Range<u64>> {
     Ok(numbers.unwrap_or_default())
 }
 
-/// Deletes the session's write delegation, if any, and reports that in `effects`.
-fn end(tx: &mut WriteView<'_>, session: SessionId, effects: &mut Effects) -> MetaResult<()> {
+/// Deletes the session's write delegation, if any, and reports that in `changes`.
+fn end(tx: &mut WriteView<'_>, session: SessionId, changes: &mut Vec<Change>) -> MetaResult<()> {
     let mut delegations = all(tx)?;
     let Some(delegation) = take(&mut delegations, session) else {
         return Ok(());
@@ -111,7 +111,7 @@ fn end(tx: &mut WriteView<'_>, session: SessionId, effects: &mut Effects) -> Met
     } else {
         tx.delete(PARTIAL_DELEGATIONS)?;
     }
-    effects.changes.push(Change::DelegationEnded(session));
+    changes.push(Change::DelegationEnded(session));
     Ok(())
 }
 
@@ -126,7 +126,7 @@ pub fn uses_current_rules(v: &View<'_>) -> MetaResult<bool> {
 pub(super) fn abort(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<(Verdict, Effects)> {
     let mut effects = Effects::default();
     if uses_current_rules(tx)? {
-        end(tx, session, &mut effects)?;
+        end(tx, session, &mut effects.changes)?;
         revoked::remove(tx, session)?;
         tx.delete(&key(INO_RANGE, session.0))?;
     }
@@ -141,7 +141,7 @@ pub(super) fn block(
     blockers: &[Delegation],
 ) -> MetaResult<(Verdict, Effects)> {
     let mut effects = Effects::default();
-    end(tx, session, &mut effects)?;
+    end(tx, session, &mut effects.changes)?;
     let by = blockers.iter().map(|d| d.session).collect();
     Ok((Verdict::Blocked { by }, effects))
 }
@@ -214,7 +214,7 @@ impl Execution<'_, '_> {
 
     /// Ends the session's write delegation, whether it is in force or on record as revoked.
     pub(super) fn end_delegation(&mut self, session: SessionId) -> MetaResult<()> {
-        end(self.tx, session, &mut self.effects)?;
+        end(self.tx, session, &mut self.changes)?;
         revoked::remove(self.tx, session)
     }
 
@@ -222,7 +222,7 @@ impl Execution<'_, '_> {
     /// acknowledged under it can still be applied if no other session changes their inodes.
     pub(super) fn revoke(&mut self, session: SessionId) -> MetaResult<()> {
         let delegation = take(&mut all(self.tx)?, session);
-        end(self.tx, session, &mut self.effects)?;
+        end(self.tx, session, &mut self.changes)?;
         match delegation {
             Some(delegation) if uses_current_rules(self.tx)? => revoked::add(self.tx, delegation),
             _ => Ok(()),

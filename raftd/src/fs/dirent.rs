@@ -17,8 +17,8 @@
 
 use super::error::OpResult;
 use super::inode::{self, kind_bits, kind_byte, Contents, Inode};
-use super::versioned::{RawAccess, VersionedKey};
-use crate::meta::schema::{key, key2, BY_COOKIE, BY_NAME};
+use crate::meta::schema::{BY_COOKIE, BY_NAME};
+use crate::meta::versioned::{RawAccess, VersionedKey};
 use crate::meta::{decode, number, MetaError, MetaResult, View, WriteView};
 use common::fs::{Attr, Cookie, Dirent, FsError, InodeNo, NAME_MAX, S_IFDIR};
 use serde::{Deserialize, Serialize};
@@ -56,7 +56,11 @@ pub(super) struct CookieRecord<'a> {
 }
 
 pub(super) fn name_key(parent: InodeNo, name: &[u8]) -> VersionedKey<Vec<u8>> {
-    VersionedKey::new([&key(BY_NAME, parent.0)[..], name].concat())
+    BY_NAME.named_key(parent.0, name)
+}
+
+pub(super) fn cookie_key(parent: InodeNo, cookie: Cookie) -> VersionedKey<[u8; 17]> {
+    BY_COOKIE.key2(parent.0, cookie.0)
 }
 
 pub(super) fn find(v: &View<'_>, parent: InodeNo, name: &[u8]) -> MetaResult<Option<NameRecord>> {
@@ -83,7 +87,7 @@ pub(super) fn set(
     let entry = NameRecord { ino, kind, cookie };
     tx.save(name_key(parent, name).bytes(access), &entry, "dirent")?;
     let listed = CookieRecord { ino, kind, name };
-    tx.save(&key2(BY_COOKIE, parent.0, cookie.0), &listed, "dirent")
+    tx.save(cookie_key(parent, cookie).bytes(access), &listed, "dirent")
 }
 
 /// Appends an entry to a directory.  The caller saves `dir`.
@@ -122,7 +126,7 @@ pub(super) fn remove(
         _ => return Err(MetaError::Corrupt("directory")),
     }
     tx.delete(name_key(parent, name).bytes(access))?;
-    tx.delete(&key2(BY_COOKIE, parent.0, entry.cookie.0))
+    tx.delete(cookie_key(parent, entry.cookie).bytes(access))
 }
 
 /// Iterates over the entries whose cookies are greater than `after`.
@@ -131,8 +135,8 @@ pub(super) fn entries_after<'v>(
     dir: InodeNo,
     after: Cookie,
 ) -> MetaResult<impl Iterator<Item = MetaResult<(Cookie, CookieRecord<'v>)>>> {
-    let from = key2(BY_COOKIE, dir.0, after.0.saturating_add(1));
-    Ok(v.range(&from, &key(BY_COOKIE, dir.0))?.map(|item| {
+    let from = BY_COOKIE.key2(dir.0, after.0.saturating_add(1));
+    Ok(BY_COOKIE.key(dir.0).range_from(v, &from)?.map(|item| {
         let (key, value) = item?;
         Ok((Cookie(number(key, 9)?), decode_listed(value)?))
     }))

@@ -14,6 +14,7 @@
 
 //! The context in which one operation executes.  The modules of `fs` add operations as methods.
 
+use super::data_queue::DataQueue;
 use super::effects::{Change, Effects};
 use super::error::OpResult;
 use super::inode::{self, Inode};
@@ -22,13 +23,14 @@ use crate::meta::WriteView;
 use common::fs::{FsError, InodeNo, SessionId, Time};
 
 /// An operation in progress.  Writes to `tx` take effect at once, so outside a transaction a method
-/// must make all its checks first.  `sup` and `effects` are kept only on success.
+/// must make all its checks first.  `sup`, `data` and `changes` are kept only on success.
 pub(super) struct Execution<'t, 'm> {
     pub(super) tx: &'t mut WriteView<'m>,
     pub(super) index: u64,
     pub(super) time: Time,
     pub(super) sup: Superblock,
-    pub(super) effects: Effects,
+    pub(super) data: DataQueue,
+    pub(super) changes: Vec<Change>,
     /// How many more extents this operation may examine for freeing.
     pub(super) extent_budget: usize,
     /// A usage counter was found to be wrong; see `recount`.
@@ -55,6 +57,14 @@ pub(super) struct ExecOptions {
 }
 
 impl Execution<'_, '_> {
+    /// Ends a successful operation, and returns its effects outside the metadata.
+    pub(super) fn into_effects(self) -> Effects {
+        Effects {
+            data: self.data.into_ops(),
+            changes: self.changes,
+        }
+    }
+
     /// Loads a directory to change.  `Stale` if it was removed, so the kernel repeats its lookup.
     pub(super) fn dir(&self, ino: InodeNo) -> OpResult<Inode> {
         let dir = inode::load(self.tx, ino)?;
@@ -69,7 +79,7 @@ impl Execution<'_, '_> {
 
     /// Queues a notification, which the node's caches and services get if the operation succeeds.
     pub(super) fn notify(&mut self, change: Change) {
-        self.effects.changes.push(change);
+        self.changes.push(change);
     }
 
     /// Reports that an inode's attributes have changed, and its data from offset `data` on.

@@ -16,7 +16,8 @@
 //! extent with any allocated block has a bitmap record.  The maps serve space accounting and
 //! SEEK_DATA and SEEK_HOLE; the local file system decides where the data is stored.
 
-use crate::meta::schema::{key, key2, EXTENT};
+use crate::meta::schema::EXTENT;
+use crate::meta::versioned::RawAccess;
 use crate::meta::{number, MetaError, MetaResult, View, WriteView};
 use common::fs::{InodeNo, BLOCK};
 use std::array;
@@ -25,6 +26,13 @@ use std::ops::Range;
 
 pub const EXTENT_BLOCKS: u64 = 256;
 pub const EXTENT_BYTES: u64 = EXTENT_BLOCKS * BLOCK;
+
+/// The raw access to the bitmaps.  A bitmap changes along with the data of its extent, and
+/// `make_copies` saves both for the snapshots.
+#[derive(Clone, Copy)]
+struct WithData;
+
+impl RawAccess for WithData {}
 
 /// The allocated blocks of one extent.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -137,15 +145,15 @@ impl Allocation {
         for (extent, (stored, new)) in &self.bitmaps {
             debug_assert!(*new != Bitmap::default(), "an empty extent has no record");
             let old = (*stored != Bitmap::default()).then(|| stored.encode());
-            let key = key2(EXTENT, self.ino.0, *extent);
-            tx.replace(&key, old.as_deref(), new.encode());
+            let key = EXTENT.key2(self.ino.0, *extent);
+            tx.replace(key.bytes(WithData), old.as_deref(), new.encode());
         }
     }
 }
 
 /// The allocation bitmap of one extent (1 MiB) of a file; empty if it has no record.
 pub fn bitmap(v: &View<'_>, ino: InodeNo, extent: u64) -> MetaResult<Bitmap> {
-    let value = v.get(&key2(EXTENT, ino.0, extent))?;
+    let value = EXTENT.key2(ino.0, extent).get(v)?;
     value.map_or(Ok(Bitmap::default()), Bitmap::decode)
 }
 
@@ -156,7 +164,7 @@ pub(super) fn records<'v>(
     ino: InodeNo,
     from: u64,
 ) -> MetaResult<impl Iterator<Item = MetaResult<(u64, &'v [u8])>>> {
-    let records = v.range(&key2(EXTENT, ino.0, from), &key(EXTENT, ino.0))?;
+    let records = EXTENT.key(ino.0).range_from(v, &EXTENT.key2(ino.0, from))?;
     Ok(records.map(|item| {
         let (key, value) = item?;
         Ok((number(key, 9)?, value))
@@ -204,12 +212,12 @@ pub(super) fn free(
         let to = blocks.end.saturating_sub(base).min(EXTENT_BLOCKS);
         let new = old.without(Bitmap::from_range(from..to.max(from)));
         freed.blocks += old.count() - new.count();
-        let key = key2(EXTENT, ino.0, extent);
+        let key = EXTENT.key2(ino.0, extent);
         if new == Bitmap::default() {
-            tx.delete(&key)?;
+            tx.delete(key.bytes(WithData))?;
             freed.extents += 1;
         } else if new != old {
-            tx.put(&key, new.encode());
+            tx.put(key.bytes(WithData), new.encode());
         }
     }
     Ok(freed)
@@ -288,7 +296,7 @@ pub(super) fn search<'v>(
 
 /// Counts the allocated blocks of a backing file by reading all of its bitmaps.
 pub fn count(v: &View<'_>, ino: InodeNo) -> MetaResult<u64> {
-    let all = v.range(&[], &key(EXTENT, ino.0))?;
+    let all = EXTENT.key(ino.0).range(v)?;
     all.map(|item| Ok(Bitmap::decode(item?.1)?.count())).sum()
 }
 

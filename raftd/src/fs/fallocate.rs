@@ -19,7 +19,8 @@
 //! a preallocation starts again from its beginning.
 
 use super::contents::check_file;
-use super::effects::{DataOp, Reply};
+use super::data_queue::Unshared;
+use super::effects::Reply;
 use super::error::OpResult;
 use super::execution::Execution;
 use super::extent::{self, find_data, find_hole, SearchResult, EXTENT_BYTES};
@@ -111,8 +112,8 @@ impl Execution<'_, '_> {
     /// freed too if the range reaches the end of the file.
     fn punch(&mut self, ino: InodeNo, inode: &mut Inode, bytes: &Range<u64>) -> OpResult<()> {
         let copies = self.plan_copies(ino, inode, Overwrite::Clear(bytes.clone()), 0)?;
-        self.make_copies(copies)?;
-        let ino = inode.file(ino);
+        let file = self.make_copies(copies)?;
+        let ino = file.number();
         let Contents::Backing { size, blocks } = &mut inode.contents else {
             return Err(MetaError::Corrupt("inode").into());
         };
@@ -126,37 +127,35 @@ impl Execution<'_, '_> {
         let freed = extent::free(self.tx, ino, first..last, usize::MAX)?;
         *blocks = self.blocks_left(ino, *blocks, &freed)?;
         self.release_blocks(inode.tree, &freed)?;
-        self.zero(ino, bytes.start..bytes.end.max(last * BLOCK));
+        self.data
+            .zero(&file, bytes.start..bytes.end.max(last * BLOCK));
         if matches!(tail, SearchResult::Found(block) if block < last) {
-            self.reallocate_tail(ino, *size, *blocks)?;
+            self.reallocate_tail(&file, *size, *blocks)?;
         }
         Ok(())
     }
 
     /// ext4 ignores a punch beyond the end of a file.  So this frees all disk space there, and
     /// preallocates the blocks that remain charged.  Does nothing if that is too much for one entry.
-    fn reallocate_tail(&mut self, ino: InodeNo, size: u64, blocks: u64) -> MetaResult<()> {
-        let mut ops = vec![DataOp::Truncate { ino, size }];
+    fn reallocate_tail(&mut self, file: &Unshared, size: u64, blocks: u64) -> MetaResult<()> {
+        let ino = file.number();
+        let mut ranges = Vec::new();
         let mut from = size.div_ceil(BLOCK);
         while let SearchResult::Found(start) = find_data(self.tx, ino, from, trim::STEP)? {
             from = match find_hole(self.tx, ino, start, trim::STEP)? {
                 SearchResult::Found(end) | SearchResult::Paused(end)
-                    if ops.len() <= TAIL_RANGES_MAX =>
+                    if ranges.len() < TAIL_RANGES_MAX =>
                 {
                     end
                 }
                 _ => return Ok(()),
             };
-            let offset = start * BLOCK;
-            let len = (from - start) * BLOCK;
-            ops.push(DataOp::Reserve {
-                ino,
-                offset,
-                len,
-                blocks,
-            });
+            ranges.push(start * BLOCK..from * BLOCK);
         }
-        self.effects.data.extend(ops);
+        self.data.truncate(file, size);
+        for bytes in ranges {
+            self.data.reserve(ino, bytes, blocks);
+        }
         Ok(())
     }
 
@@ -177,33 +176,21 @@ impl Execution<'_, '_> {
         };
         let copies = self.plan_copies(ino, inode, Overwrite::Clear(cleared), plan.blocks)?;
         self.allocate(ino, inode, &plan, new)?;
-        self.make_copies(copies)?;
-        let ino = inode.file(ino);
+        let file = self.make_copies(copies)?;
+        let ino = file.number();
         if bytes.end > new {
             self.cancel_trim(ino)?;
         }
         if how == FallocateMode::Zero {
-            self.zero(ino, bytes.clone());
+            self.data.zero(&file, bytes.clone());
         }
         if let Contents::Backing { size, blocks } = &mut inode.contents {
-            self.effects.data.push(DataOp::Reserve {
-                ino,
-                offset: bytes.start,
-                len: bytes.end - bytes.start,
-                blocks: *blocks,
-            });
+            self.data.reserve(ino, bytes.clone(), *blocks);
             if new > *size {
                 *size = new;
-                self.effects.data.push(DataOp::Truncate { ino, size: new });
+                self.data.truncate(&file, new);
             }
         }
         Ok(())
-    }
-
-    /// Queues the zeroing of this range of the backing file `ino`.
-    fn zero(&mut self, ino: InodeNo, bytes: Range<u64>) {
-        let offset = bytes.start;
-        let len = bytes.end - bytes.start;
-        self.effects.data.push(DataOp::Zero { ino, offset, len });
     }
 }

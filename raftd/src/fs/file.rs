@@ -25,13 +25,19 @@
 //! A file has at most one owner, its only writer.  Its number comes from the counter of inodes and
 //! is never reused, and its data version only rises.
 
-use super::inode::{self, Inode};
-use super::versioned::RawAccess;
-use crate::meta::schema::{key, FILE, INODE};
+use super::inode::{self, inode_key, Inode};
+use crate::meta::schema::{key, FILE};
+use crate::meta::versioned::RawAccess;
 use crate::meta::{decode, MetaResult, View, WriteView};
 use common::fs::InodeNo;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+
+/// The raw access of `get_from`, which only reads records.
+#[derive(Clone, Copy)]
+struct Reading;
+
+impl RawAccess for Reading {}
 
 /// The number of a backing file.
 pub type FileNo = InodeNo;
@@ -177,8 +183,9 @@ pub fn get_from<T: AsRef<[u8]>>(
             .map_or(State::Owned(file), |it| it.state)
         {
             State::Owned(ino) => {
-                let inode = read(&key(INODE, ino.0))?.map(|it| Inode::decode(it.as_ref()));
+                let inode = read(inode_key(ino).bytes(Reading))?;
                 inode
+                    .map(|it| Inode::decode(it.as_ref()))
                     .transpose()?
                     .filter(|it| it.backing(ino) == Some(file))
             }

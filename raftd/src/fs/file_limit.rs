@@ -109,7 +109,7 @@ impl Execution<'_, '_> {
             DataOp::Write { .. } | DataOp::Truncate { .. } => 0,
             DataOp::Zero { .. } | DataOp::Reserve { .. } => 0,
         };
-        let change = self.checksum_files + self.effects.data.iter().map(of).sum::<i64>();
+        let change = self.checksum_files + self.data.ops().iter().map(of).sum::<i64>();
         if change == 0 || self.options.is_speculative {
             return Ok(());
         }
@@ -127,6 +127,6 @@ impl Execution<'_, '_> {
     /// Removes a backing file of `size` bytes, with its checksum file.
     pub(super) fn remove_file(&mut self, ino: FileNo, size: u64) {
         self.checksum_files -= checksum_files(size) as i64;
-        self.effects.data.push(DataOp::Remove { ino });
+        self.data.remove(ino);
     }
 }

@@ -24,6 +24,7 @@
 pub mod files;
 pub mod snapshots;
 
+use super::data_queue::DataQueue;
 use super::dirent::{self, decode_listed, name_key, NameRecord, FIRST_COOKIE};
 use super::execution::{ExecOptions, Execution};
 use super::extent::{self, Allocation};
@@ -31,12 +32,10 @@ use super::inode::{self, kind_bits, Contents, Inode};
 use super::op::{Command, Op};
 use super::payload::Payload;
 use super::quota::Quota;
-use super::versioned::RawAccess;
 use super::{apply, file, superblock, trim, Effects};
 use crate::meta::pages::LostKeys;
-use crate::meta::schema::{
-    key, key2, BY_COOKIE, BY_NAME, EXTENT, INODE, QUOTA, QUOTA_SCAN, SUPERBLOCK, XATTR,
-};
+use crate::meta::schema::{self, key, key2, QUOTA, QUOTA_SCAN, SUPERBLOCK};
+use crate::meta::versioned::RawAccess;
 use crate::meta::{decode, number, Meta, MetaResult, WriteView};
 use common::fs::{Cookie, Cred, InodeNo, Time, TreeNo, S_IFDIR, S_IFREG, S_ISGID, S_ISUID};
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,6 +52,13 @@ const OVERLAY_MAX: usize = 16 << 20;
 struct Repair;
 
 impl RawAccess for Repair {}
+
+// The raw tags of the versioned records, for this module and its children.
+const INODE: u8 = schema::INODE.byte(Repair);
+const BY_NAME: u8 = schema::BY_NAME.byte(Repair);
+const BY_COOKIE: u8 = schema::BY_COOKIE.byte(Repair);
+const EXTENT: u8 = schema::EXTENT.byte(Repair);
+const XATTR: u8 = schema::XATTR.byte(Repair);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
@@ -106,7 +112,8 @@ fn execute(
         tx,
         index: 0,
         time: Time::default(),
-        effects: Effects::default(),
+        data: DataQueue::default(),
+        changes: Vec::new(),
         extent_budget: trim::STEP,
         miscounted: false,
         checksum_files: 0,
@@ -115,7 +122,7 @@ fn execute(
     };
     change(&mut exec)?;
     superblock::save(exec.tx, &exec.sup)?;
-    Ok(exec.effects)
+    Ok(exec.into_effects())
 }
 
 /// Stores a corrected inode without changing what snapshots see.

@@ -17,8 +17,8 @@
 //! come first.
 
 use super::error::OpResult;
-use super::versioned::{RawAccess, VersionedKey};
-use crate::meta::schema::{key, INODE};
+use crate::meta::schema::INODE;
+use crate::meta::versioned::{RawAccess, VersionedKey};
 use crate::meta::{decode, number, MetaError, MetaResult, View, WriteView};
 use common::fs::{
     as_bytes, Attr, Cookie, Cred, FsError, InodeNo, KillPriv, Time, TreeNo, BLOCK, INLINE_MAX,
@@ -33,7 +33,7 @@ pub const BIRTH_SINCE: u16 = 16;
 const OTHER_FILE: [u8; 3] = [0xff; 3];
 
 pub(super) fn inode_key(ino: InodeNo) -> VersionedKey<[u8; 9]> {
-    VersionedKey::new(key(INODE, ino.0))
+    INODE.key(ino.0)
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -255,7 +255,8 @@ pub fn get(v: &View<'_>, ino: InodeNo) -> MetaResult<Option<Inode>> {
 
 /// Returns up to `limit` inodes in order of their numbers, starting at `from`.
 pub fn list(v: &View<'_>, from: InodeNo, limit: usize) -> MetaResult<Vec<(InodeNo, Inode)>> {
-    let inodes = v.range(&key(INODE, from.0), &[INODE])?.map(|record| {
+    let records = INODE.prefix().range_from(v, &inode_key(from))?;
+    let inodes = records.map(|record| {
         let (key, value) = record?;
         Ok((InodeNo(number(key, 1)?), Inode::decode(value)?))
     });

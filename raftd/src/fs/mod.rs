@@ -26,7 +26,8 @@
 //!   ENOSPC depends only on capacities that were reported through the log.
 //! - An operation makes all its checks before its first change, so a failed one changes
 //!   nothing but its session's reply table.  Only a transaction undoes changes instead.
-//! - No operation changes the names, attributes or data in a snapshot; see `versioned`.
+//! - No operation changes the names, attributes or data in a snapshot; see `data_queue` and
+//!   `meta::versioned`.
 //! - Each proposal of a session is executed at most once, and in order.
 //! - Inode numbers and node IDs are never reused.
 //! - No two delegations share an inode, and no two held locks conflict.
@@ -37,9 +38,9 @@
 //! | execution | `apply`, `dispatch`, `execution`, `effects`, `error` |
 //! | directories | `dirent`, `namespace`, `rename`, `orphan`, `path`, `transaction`, `staging` |
 //! | attributes | `inode`, `setattr`, `xattr`, `acl` |
-//! | file data | `contents`, `file`, `fallocate`, `extent`, `trim` |
+//! | file data | `contents`, `data_queue`, `file`, `fallocate`, `extent`, `trim` |
 //! | space accounting | `superblock`, `capacity`, `file_limit`, `minfree`, `quota`, `overwrite`, `recount` |
-//! | snapshots | `snapshot`, `versioned` |
+//! | snapshots | `snapshot` |
 //! | sessions and locks | `session`, `absence`, `lock`, `lock_limit` |
 //! | delegations | `delegation`, `revoked`, `inode_set`, `footprint` |
 //! | cluster membership | `member`, `node_name`, `token`, `rekey`, `replace`, `identity` |
@@ -54,6 +55,7 @@ pub mod batch;
 pub mod cache_scope;
 pub mod capacity;
 mod contents;
+mod data_queue;
 pub mod delegation;
 pub mod dirent;
 mod dispatch;
@@ -94,7 +96,6 @@ pub mod superblock;
 pub mod token;
 pub mod transaction;
 pub mod trim;
-mod versioned;
 pub mod xattr;
 
 pub use effects::{Change, DataOp, Delegation, Effects, Member, Outcome, Reply, Verdict};

@@ -17,10 +17,19 @@
 
 use super::dirent::decode_listed;
 use super::inode::{self, Contents};
-use crate::meta::schema::{key, BY_COOKIE};
+use crate::meta::schema::{self, key};
+use crate::meta::versioned::RawAccess;
 use crate::meta::{number, Meta};
 use common::fs::InodeNo;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The raw access of the search for paths, which only reads records.
+#[derive(Clone, Copy)]
+struct Reading;
+
+impl RawAccess for Reading {}
+
+const BY_COOKIE: u8 = schema::BY_COOKIE.byte(Reading);
 
 /// Directory entries that are read under one lock.
 const BATCH: usize = 500;

@@ -48,7 +48,7 @@ impl Execution<'_, '_> {
         sup.extra_records = 0;
         sup.extents = 0;
         let mut trees: BTreeMap<TreeNo, (u64, u64)> = BTreeMap::new();
-        for item in self.tx.range(&[], &[INODE])? {
+        for item in INODE.prefix().range(self.tx)? {
             let inode = Inode::decode(item?.1)?;
             if inode.is_hidden() {
                 continue;
@@ -67,7 +67,7 @@ impl Execution<'_, '_> {
                 *inodes += 1;
             }
         }
-        for item in self.tx.range(&[], &[EXTENT])? {
+        for item in EXTENT.prefix().range(self.tx)? {
             item?;
             sup.extents += 1;
         }

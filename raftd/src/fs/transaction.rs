@@ -151,7 +151,8 @@ impl Execution<'_, '_> {
                 Err(OpError::Fs(error)) => {
                     self.tx.rollback();
                     self.sup = sup;
-                    self.effects = Default::default();
+                    self.data = Default::default();
+                    self.changes.clear();
                     self.miscounted = false;
                     self.checksum_files = 0;
                     return Ok(Reply::Aborted(Abort::Step { number, error }));

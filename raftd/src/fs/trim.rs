@@ -22,7 +22,6 @@
 //!
 //! Older logs freed all extents in one entry, so apply does that until the first `Op::Trim`.
 
-use super::effects::DataOp;
 use super::execution::Execution;
 use super::extent::{self, Freed};
 use super::file::{self, FileNo};
@@ -107,8 +106,7 @@ impl Execution<'_, '_> {
         self.release_blocks(inode.tree, &freed)?;
         if freed.all {
             // A resync or a punch may have preallocated the leftover extents again.
-            let size = inode.size();
-            self.effects.data.push(DataOp::Truncate { ino, size });
+            self.data.free_preallocated(self.tx, ino)?;
         }
         let ino = file::owner(self.tx, ino)?.unwrap_or(ino);
         self.put_block_count(ino, inode.contents_blocks())?;

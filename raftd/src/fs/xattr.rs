@@ -25,8 +25,8 @@ use super::inode::{self, Inode};
 use super::op::PermCheck;
 use super::payload::Payload;
 use super::setattr::must_own;
-use super::versioned::VersionedKey;
-use crate::meta::schema::{key, XATTR};
+use crate::meta::schema::XATTR;
+use crate::meta::versioned::VersionedKey;
 use crate::meta::{MetaError, MetaResult, View};
 use common::fs::{Cred, FsError, InodeNo, KillPriv, BLOCK, INLINE_MAX, S_IFDIR, S_IFLNK, S_IFREG};
 use common::xattr::{
@@ -37,7 +37,7 @@ use common::xattr::{
 const RWX: u32 = 0o777;
 
 pub(super) fn xattr_key(ino: InodeNo, name: &[u8]) -> VersionedKey<Vec<u8>> {
-    VersionedKey::new([&key(XATTR, ino.0)[..], name].concat())
+    XATTR.named_key(ino.0, name)
 }
 
 pub fn get(v: &View<'_>, ino: InodeNo, name: &[u8]) -> OpResult<Vec<u8>> {
@@ -55,10 +55,11 @@ pub fn list(v: &View<'_>, ino: InodeNo) -> OpResult<Vec<u8>> {
 }
 
 fn names(v: &View<'_>, ino: InodeNo) -> MetaResult<Vec<Vec<u8>>> {
-    let prefix = key(XATTR, ino.0);
-    v.range(&[], &prefix)?
+    let prefix = XATTR.key(ino.0);
+    prefix
+        .range(v)?
         .map(|item| {
-            let name = item?.0.strip_prefix(&prefix[..]);
+            let name = prefix.strip_from(item?.0);
             Ok(name.ok_or(MetaError::Corrupt("key"))?.to_vec())
         })
         .collect()

@@ -31,6 +31,7 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `schema` | every key, and the type of its value |
+//! | `versioned` | the keys of records that an operation must not write directly |
 //! | `view` | reads, range scans and writes across the layers |
 //! | `overlay`, `key`, `lock` | the in-memory layers, their key type and their lock |
 //! | `lmdb`, `flush` | the database file, verified reads, durable commits |
@@ -56,6 +57,7 @@ mod record;
 pub mod schema;
 #[cfg(test)]
 mod tests;
+pub mod versioned;
 mod view;
 
 pub use compact::CompactionStep;

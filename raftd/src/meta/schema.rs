@@ -28,6 +28,11 @@ pub const REPLICATED_TAGS: std::ops::Range<u8> = (b'!' + 1)..b'|';
 /// Name of the LMDB database that holds all records.
 pub(super) const RECORDS: &str = "~records";
 
+/// The tag of records that snapshots keep versions of.  It is not a `u8`, so that `key` and `key2`
+/// cannot build a writable key from it; see `versioned`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct VersionedTag(pub(super) u8);
+
 // Local keys.  The checkpoint has one more, `!dead`: the backing files to unlink.
 
 /// `FORMAT`, 4 bytes big-endian; written when the store is created.
@@ -47,18 +52,18 @@ pub const BLOCK_CHECKSUMS: &[u8] = b"!c";
 pub const SUPERBLOCK: u8 = b's';
 /// `ino:8`: an `Inode`; then its `Birth`, if it was created at cluster version 16 or later; then
 /// its generation, if the cluster had an identity.  See `fs::inode` for a possible prefix.
-pub const INODE: u8 = b'i';
+pub const INODE: VersionedTag = VersionedTag(b'i');
 /// `file:8`: the `FileRecord` of a backing file that the inode of its number does not describe.
 pub const FILE: u8 = b'Y';
 /// `parent:8 name`: a directory entry as `NameRecord`, for lookup.
-pub const BY_NAME: u8 = b'd';
+pub const BY_NAME: VersionedTag = VersionedTag(b'd');
 /// `parent:8 cookie:8`: a directory entry as `CookieRecord`, for readdir.
-pub const BY_COOKIE: u8 = b'c';
+pub const BY_COOKIE: VersionedTag = VersionedTag(b'c');
 /// `file:8 extent:8`: four big-endian 64-bit words, never all zero.  Bit n % 64 of word n / 64
 /// is set if 4 KiB block n of this 1 MiB extent is allocated.
-pub const EXTENT: u8 = b'e';
+pub const EXTENT: VersionedTag = VersionedTag(b'e');
 /// `ino:8 name`: the raw value of an extended attribute.
-pub const XATTR: u8 = b'x';
+pub const XATTR: VersionedTag = VersionedTag(b'x');
 /// `ino:8`: the sessions that may have this orphan open.
 pub const ORPHAN: u8 = b'o';
 /// The inode number at which `Op::ReapOrphans` continues.
@@ -206,18 +211,21 @@ pub fn describe(key: &[u8]) -> String {
     let Some(n) = number_at(key, 1) else {
         return format!("record {}", text(0));
     };
-    match key.first().copied().unwrap_or_default() {
+    let tag = key.first().copied().unwrap_or_default();
+    match VersionedTag(tag) {
         INODE => format!("inode {n}"),
         BY_NAME => format!("directory {n}: name \"{}\"", text(9)),
         BY_COOKIE => format!("directory {n}: entry {}", number_at(key, 9).unwrap_or(0)),
         EXTENT => format!("inode {n}: blocks"),
         XATTR => format!("inode {n}: attribute \"{}\"", text(9)),
-        LOCKS => format!("inode {n}: locks"),
-        ORPHAN => format!("inode {n}: removed"),
-        QUOTA => format!("directory {n}: quota"),
-        SNAPSHOT | VERSIONS_OF | SNAPSHOT_QUOTAS | HOLDS => format!("snapshot at index {n}"),
-        VERSION => format!("snapshot: {}", describe_version(key)),
-        tag => format!("record {} {n}", tag.escape_ascii()),
+        _ => match tag {
+            LOCKS => format!("inode {n}: locks"),
+            ORPHAN => format!("inode {n}: removed"),
+            QUOTA => format!("directory {n}: quota"),
+            SNAPSHOT | VERSIONS_OF | SNAPSHOT_QUOTAS | HOLDS => format!("snapshot at index {n}"),
+            VERSION => format!("snapshot: {}", describe_version(key)),
+            _ => format!("record {} {n}", tag.escape_ascii()),
+        },
     }
 }
 

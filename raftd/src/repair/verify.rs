@@ -40,9 +40,8 @@ use crate::fs::extent::{extent_at, EXTENT_BYTES};
 use crate::fs::file;
 use crate::fs::path;
 use crate::meta::digest::DigestSum;
-use crate::meta::schema::{
-    describe, BY_COOKIE, BY_NAME, EXTENT, FILE, INODE, LOCKS, ORPHAN, REPLY, VERSION, XATTR,
-};
+use crate::meta::schema::{self, describe, FILE, LOCKS, ORPHAN, REPLY, VERSION};
+use crate::meta::versioned::RawAccess;
 use crate::meta::MetaError;
 use crate::peer::wire::{KeyRange, PeerMsg, RangeDigest};
 use crate::raft::Consensus;
@@ -58,6 +57,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc::Sender, Notify};
 use tokio::task::JoinSet;
+
+/// The raw access of the comparison between nodes, which only reads records.
+#[derive(Clone, Copy)]
+struct Comparison;
+
+impl RawAccess for Comparison {}
+
+// The raw tags of the versioned records, for this module and its children.
+const INODE: u8 = schema::INODE.byte(Comparison);
+const BY_NAME: u8 = schema::BY_NAME.byte(Comparison);
+const BY_COOKIE: u8 = schema::BY_COOKIE.byte(Comparison);
+const EXTENT: u8 = schema::EXTENT.byte(Comparison);
+const XATTR: u8 = schema::XATTR.byte(Comparison);
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -14,13 +14,13 @@
 
 //! Backing files in a salvage: each gets one owner, or is hidden, whichever records are lost.
 
-use super::{flush, for_each, for_each_inode, placeholder, put_inode, Repair, BATCH};
+use super::{flush, for_each, for_each_inode, placeholder, put_inode, Repair, BATCH, BY_COOKIE};
 use crate::fs::dirent::decode_listed;
 use crate::fs::file::{self, FileNo, FileRecord};
 use crate::fs::inode::{self, Contents, Inode};
 use crate::fs::snapshot::is_copy;
 use crate::fs::{extent, superblock};
-use crate::meta::schema::{key, BY_COOKIE, FILE};
+use crate::meta::schema::{key, FILE};
 use crate::meta::{number, Meta, MetaResult, WriteView};
 use common::fs::{InodeNo, Time, BLOCK, S_IFREG};
 

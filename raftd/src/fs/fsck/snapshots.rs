@@ -18,14 +18,17 @@
 //! "unchanged".  So after the loss of any record of a file, no snapshot can be trusted, and
 //! `remove_all` is the only choice.  Otherwise the state machine removes snapshots one by one.
 
-use super::{execute, files, flush, for_each, for_each_inode, Repair};
+use super::{
+    execute, files, flush, for_each, for_each_inode, Repair, BY_COOKIE, BY_NAME, EXTENT, INODE,
+    XATTR,
+};
 use crate::fs::extent::EXTENT_BYTES;
 use crate::fs::snapshot::{self, is_copy, Snapshot, Tree, COPY_BIT};
 use crate::fs::{file, inode, orphan, superblock, DataOp, Effects, OpError};
 use crate::meta::pages::LostKeys;
 use crate::meta::schema::{
-    key, BY_COOKIE, BY_NAME, EXTENT, FILE, HOLDS, INODE, ORPHAN, QUOTA, SESSION, SNAPSHOT,
-    SNAPSHOT_QUOTAS, SUPERBLOCK, TRIM, VERSION, VERSIONS_OF, XATTR,
+    key, FILE, HOLDS, ORPHAN, QUOTA, SESSION, SNAPSHOT, SNAPSHOT_QUOTAS, SUPERBLOCK, TRIM, VERSION,
+    VERSIONS_OF,
 };
 use crate::meta::{number, Meta, MetaResult, View};
 use common::fs::InodeNo;

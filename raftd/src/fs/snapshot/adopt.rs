@@ -19,14 +19,15 @@
 //! copies extents before it changes them, like the first.
 
 use super::copy::needs_copy;
-use super::{list, Overwrite, Tree, Versioning};
+use super::{list, Overwrite, Tree, Versioning, EXTENT};
+use crate::fs::data_queue::Unshared;
 use crate::fs::execution::Execution;
 use crate::fs::extent::EXTENT_BYTES;
 use crate::fs::file::{self, FileNo, FileRecord, State};
 use crate::fs::inode::{self, Contents, Inode};
 use crate::fs::member::cluster_version;
-use crate::fs::{Change, DataOp, OpResult, Reply};
-use crate::meta::schema::{key, EXTENT, VERSION, VERSIONS_OF};
+use crate::fs::{Change, OpResult, Reply};
+use crate::meta::schema::{key, VERSION, VERSIONS_OF};
 use crate::meta::{number, MetaResult, View};
 use common::fs::{FsError, InodeNo};
 use common::snapshot::DataOwner;
@@ -115,8 +116,7 @@ impl Execution<'_, '_> {
         file::put_record(self.tx, new, &FileRecord::owned_by(ino))?;
         inode.other_file = Some(new);
         inode.contents = Contents::Backing { size: 0, blocks: 0 };
-        let contents = Vec::new();
-        self.effects.data.push(DataOp::Spill { ino: new, contents });
+        self.data.create(new, Vec::new());
         self.notify(Change::BackingReplaced { ino, file: new });
         Ok(true)
     }
@@ -148,7 +148,7 @@ impl Execution<'_, '_> {
         inode.contents = now.contents;
         if size < inode.size() {
             self.note_change(file, &Overwrite::Clear(size..inode.size()))?;
-            self.set_backing_size(file, &mut inode, size)?;
+            self.set_backing_size(&Unshared::new(file, Versioning), &mut inode, size)?;
         }
         inode.data_version = inode.data_version.max(now.data_version);
         inode.touch(self.time);

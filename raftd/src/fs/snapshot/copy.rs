@@ -17,15 +17,16 @@
 //! A hole needs no copy.  It gets an empty version only when data is written into it, so truncating
 //! a huge sparse file stays cheap.
 
-use super::version;
 use super::{referenced, Overwrite, Snapshot, Versioning};
+use super::{version, EXTENT};
+use crate::fs::data_queue::Unshared;
 use crate::fs::execution::Execution;
 use crate::fs::extent::{self, Bitmap, EXTENT_BYTES};
 use crate::fs::file::{self, FileNo, COPY_BIT};
 use crate::fs::inode::{self, inode_key, Contents, Inode};
 use crate::fs::superblock::{self, Superblock};
 use crate::fs::{DataOp, OpResult};
-use crate::meta::schema::{key2, EXTENT};
+use crate::meta::schema::key2;
 use crate::meta::{Meta, MetaResult, View};
 use common::fs::{FsError, InodeNo};
 use std::ops::Range;
@@ -36,7 +37,6 @@ const STEP: usize = 8;
 const SLICE: usize = 128;
 
 /// The versions of extents that an operation needs, computed before it changes anything.
-#[derive(Default)]
 pub(in crate::fs) struct Copies {
     ino: FileNo,
     snapshot: u64,
@@ -46,6 +46,16 @@ pub(in crate::fs) struct Copies {
 }
 
 impl Copies {
+    /// The plan for a backing file of which nothing is to be saved.
+    fn none(ino: FileNo) -> Copies {
+        Copies {
+            ino,
+            snapshot: 0,
+            extents: Vec::new(),
+            change: None,
+        }
+    }
+
     /// The numbers of files and of data blocks that the planned copies take.  A hole takes neither.
     fn size(&self) -> (u64, u64) {
         let sizes = self.extents.iter().map(|extent| extent.bitmap.count());
@@ -264,12 +274,12 @@ impl Execution<'_, '_> {
         max: usize,
     ) -> OpResult<Copies> {
         let Some(newest) = self.sup.snapshots.newest else {
-            return Ok(Copies::default());
+            return Ok(Copies::none(file.0));
         };
         let copies = plan(self.tx, &referenced(self.tx, newest)?, file, change, max)?;
         let (files, blocks) = copies.size();
         match (self.options.is_speculative, blocks) {
-            (true, 0) => return Ok(Copies::default()),
+            (true, 0) => return Ok(Copies::none(file.0)),
             (true, _) => return Err(FsError::NoSpace.into()),
             (false, 0) => return Ok(copies),
             (false, _) => {}
@@ -281,7 +291,8 @@ impl Execution<'_, '_> {
     }
 
     /// Saves the planned versions, and queues their copies before all other changes to the file.
-    pub(in crate::fs) fn make_copies(&mut self, copies: Copies) -> MetaResult<()> {
+    /// Returns the proof that the operation needs to queue the change that it has planned.
+    pub(in crate::fs) fn make_copies(&mut self, copies: Copies) -> MetaResult<Unshared> {
         if let Some(change) = &copies.change {
             self.note_change(copies.ino, change)?;
         }
@@ -310,8 +321,8 @@ impl Execution<'_, '_> {
                 len: old.len,
             });
         }
-        self.effects.data.splice(0..0, ops);
-        Ok(())
+        self.data.prepend_copies(ops, Versioning);
+        Ok(Unshared::new(copies.ino, Versioning))
     }
 
     /// Makes up to `STEP` of the copies that snapshots need before `bytes` is zeroed or cut off.
@@ -324,7 +335,8 @@ impl Execution<'_, '_> {
             self.note_advance_copies(copies.ino, InodeNo(COPY_BIT | self.sup.snapshots.copies))?;
         }
         let change = None;
-        Ok(self.make_copies(Copies { change, ..copies })?)
+        self.make_copies(Copies { change, ..copies })?;
+        Ok(())
     }
 
     /// Deletes a copy whose version is gone.
@@ -332,7 +344,7 @@ impl Execution<'_, '_> {
         inode::delete(self.tx, ino, Versioning)?;
         self.tx.delete(&key2(EXTENT, ino.0, 0))?;
         self.sup.extents = self.decrement(self.sup.extents, 1);
-        self.effects.data.push(DataOp::Remove { ino });
+        self.data.remove(ino);
         Ok(())
     }
 }

@@ -15,13 +15,13 @@
 //! The space that snapshots keep: charging it to them, and hiding deleted files.
 
 use super::version::{self, Old};
-use super::{is_copy, list, put, referenced, Versioning};
+use super::{is_copy, list, put, referenced, Versioning, EXTENT, INODE};
+use crate::fs::data_queue::Unshared;
 use crate::fs::execution::Execution;
 use crate::fs::file::{self, FileNo};
 use crate::fs::inode::{self, inode_key, Inode};
 use crate::fs::superblock::Kept;
-use crate::fs::DataOp;
-use crate::meta::schema::{EXTENT, INODE, VERSION};
+use crate::meta::schema::VERSION;
 use crate::meta::{number, MetaError, MetaResult, View};
 use common::fs::{InodeNo, BLOCK};
 use std::collections::BTreeMap;
@@ -153,7 +153,7 @@ impl Execution<'_, '_> {
         let is_cut = size < inode.size();
         // Truncating to the same size frees the blocks that were preallocated beyond it.
         if is_cut || freed.blocks > 0 {
-            self.effects.data.push(DataOp::Truncate { ino, size });
+            self.data.truncate(&Unshared::new(ino, Versioning), size);
         }
         let blocks = self.blocks_left(ino, inode.contents_blocks(), &freed)?;
         let hidden = Inode::hidden(size, blocks, inode.data_version + u64::from(is_cut));

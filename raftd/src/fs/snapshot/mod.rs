@@ -74,9 +74,9 @@ pub use tree::{Location, Tree};
 
 use super::inode_set::InodeSet;
 use super::superblock::{Kept, Superblock};
-use super::versioned::RawAccess;
 use super::{quota, session, superblock};
-use crate::meta::schema::{key, SCHEDULES, SNAPSHOT, SNAPSHOT_QUOTAS, VERSIONS_OF};
+use crate::meta::schema::{self, key, SCHEDULES, SNAPSHOT, SNAPSHOT_QUOTAS, VERSIONS_OF};
+use crate::meta::versioned::RawAccess;
 use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
 use common::fs::{InodeNo, SessionId, Time};
 use common::snapshot::{Schedule, SnapshotKind, TreeQuota};
@@ -119,6 +119,13 @@ pub struct Snapshot {
 struct Versioning;
 
 impl RawAccess for Versioning {}
+
+// The raw tags of the versioned records, for this module and its children.
+const INODE: u8 = schema::INODE.byte(Versioning);
+const BY_NAME: u8 = schema::BY_NAME.byte(Versioning);
+const BY_COOKIE: u8 = schema::BY_COOKIE.byte(Versioning);
+const EXTENT: u8 = schema::EXTENT.byte(Versioning);
+const XATTR: u8 = schema::XATTR.byte(Versioning);
 
 /// A change to a byte range of a file.
 #[derive(Clone)]

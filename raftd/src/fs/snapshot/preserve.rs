@@ -15,14 +15,13 @@
 //! Changing inodes, directory entries and attributes without changing what snapshots see.
 
 use super::{referenced, version, Snapshot, Tree, Versioning};
-use crate::fs::dirent::{self, name_key, NameRecord};
+use crate::fs::dirent::{self, cookie_key, name_key, NameRecord};
 use crate::fs::execution::Execution;
 use crate::fs::inode::{self, inode_key, Contents, Inode};
 use crate::fs::op::Op;
-use crate::fs::versioned::VersionedKey;
 use crate::fs::xattr::xattr_key;
 use crate::fs::OpResult;
-use crate::meta::schema::{key2, BY_COOKIE};
+use crate::meta::versioned::VersionedKey;
 use crate::meta::MetaResult;
 use common::edit::Edit;
 use common::fs::{InodeNo, Time, TreeNo};
@@ -131,7 +130,7 @@ impl Execution<'_, '_> {
         let id = newest.id;
         if entry.cookie < Tree::of(self.tx, newest).next_cookie(dir)? {
             self.save_once(name_key(dir, name).bytes(Versioning), id)?;
-            self.save_once(&key2(BY_COOKIE, dir.0, entry.cookie.0), id)?;
+            self.save_once(cookie_key(dir, entry.cookie).bytes(Versioning), id)?;
         }
         Ok(())
     }

@@ -20,14 +20,12 @@
 use super::copy::{visible_size, Hidden};
 use super::kept::file_of;
 use super::version::{self, Old};
-use super::{list, put, referenced, Snapshot, Tree};
+use super::{list, put, referenced, Snapshot, Tree, BY_COOKIE, BY_NAME, EXTENT};
 use crate::fs::dirent::NameRecord;
 use crate::fs::execution::Execution;
 use crate::fs::extent::EXTENT_BYTES;
 use crate::fs::file;
-use crate::meta::schema::{
-    key, BY_COOKIE, BY_NAME, EXTENT, SNAPSHOT, SNAPSHOT_QUOTAS, VERSIONS_OF,
-};
+use crate::meta::schema::{key, SNAPSHOT, SNAPSHOT_QUOTAS, VERSIONS_OF};
 use crate::meta::{decode, number, MetaError, MetaResult, View};
 use common::fs::{Cookie, InodeNo};
 

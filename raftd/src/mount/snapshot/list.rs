@@ -18,7 +18,7 @@ use super::reader::{read_error, Reader, Source};
 use crate::fs::inode::Contents;
 use crate::fs::snapshot::Tree;
 use crate::fs::OpResult;
-use crate::meta::schema::{key, BY_NAME};
+use crate::meta::schema::BY_NAME;
 use crate::meta::MetaError;
 use common::fs::{check_name, Attr, FsError, InodeNo};
 use common::snapshot::{join_ino, TreeEntry, TreeFile, TreePage};
@@ -47,7 +47,7 @@ fn damaged_name(e: &MetaError, dir: InodeNo) -> Option<Vec<u8>> {
     else {
         return None;
     };
-    let name = record.strip_prefix(&key(BY_NAME, dir.0))?;
+    let name = BY_NAME.key(dir.0).strip_from(record)?;
     check_name(name).ok().map(|()| name.to_vec())
 }
 

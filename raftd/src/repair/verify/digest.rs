@@ -14,12 +14,13 @@
 
 //! Computes this node's digests of a range of records or file data.
 
+use super::EXTENT;
 use crate::env::random::random_u64;
 use crate::env::task::spawn_blocking;
 use crate::fs::extent::{extent_at, EXTENT_BYTES};
 use crate::fs::file;
 use crate::meta::digest::DigestSum;
-use crate::meta::schema::{EXTENT, REPLICATED_TAGS};
+use crate::meta::schema::REPLICATED_TAGS;
 use crate::meta::{self, MetaError};
 use crate::peer::wire::{KeyRange, RangeDigest};
 use crate::repair::{applied_index, blocks, pause_blocking, wait_applied, wait_consistent};

@@ -32,7 +32,8 @@ use common::msg::FsOp;
 use common::xattr::XattrMode;
 use raftd::env::tuning::orders_allocation;
 use raftd::fs::inode::getattr;
-use raftd::meta::schema::{key, INODE};
+use raftd::meta::schema::INODE;
+use raftd::meta::versioned::RawAccess;
 use raftd::store::reserves::Use;
 use raftd::store::salvage::offline::OfflineStore;
 use std::fs;
@@ -40,6 +41,12 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
+
+/// The raw access of a scenario that damages a record.
+#[derive(Clone, Copy)]
+struct Tampering;
+
+impl RawAccess for Tampering {}
 
 pub const SCENARIOS: &[Scenario] = scenarios![
     damaged_records,
@@ -90,9 +97,10 @@ fn damaged_records_of_founder() {
     let kill = cluster.inject(Down(1, Kill));
     let path = data_directory(1).join("meta/data.mdb");
     let mut bytes = fs::read(&path).expect("database");
-    let key = key(INODE, InodeNo::ROOT.0);
+    let key = INODE.key(InodeNo::ROOT.0);
+    let key = key.bytes(Tampering);
     for at in 0..bytes.len() - key.len() - 1 {
-        bytes[at + key.len() + 1] ^= u8::from(bytes[at..].starts_with(&key));
+        bytes[at + key.len() + 1] ^= u8::from(bytes[at..].starts_with(key));
     }
     fs::write(path, bytes).expect("database");
     let node = cluster.node(1);
