@@ -129,7 +129,7 @@ fn markers(samples: &mut Samples) {
 
     fs::write(path("fault"), "").unwrap();
     assert_eq!(
-        crash::found(&dir.0).unwrap(),
+        crash::assess_and_update_markers(&dir.0).unwrap(),
         crash::DatabaseHealth::Suspect
     );
     check_text(samples, "reading", &path("reading"));

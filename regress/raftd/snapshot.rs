@@ -319,7 +319,8 @@ fn a_long_truncation_is_prepared_in_steps() {
     m.take();
     let mut start = 0;
     let end = u64::MAX;
-    let next = |m: &Model, start| snapshot::next_to_copy(&m.t.meta.read(), ino, start..end);
+    let next =
+        |m: &Model, start| snapshot::end_of_first_copy_step(&m.t.meta.read(), ino, start..end);
     while let Some(after) = next(&m, start).unwrap() {
         m.run(Op::CopyExtents { ino, start, end }, b"").unwrap();
         start = after;

@@ -169,7 +169,7 @@ impl Latency {
     /// than another voter's (`is_high_now`) for all of `HIGH_LATENCY_AFTER`.  `traffic` counts
     /// bytes exchanged with peers.  Bulk traffic would delay any leader, so it restarts a wait that
     /// is not over.
-    fn is_high_latency(&mut self, is_high_now: bool, traffic: u64, now: Instant) -> bool {
+    fn update_high_latency(&mut self, is_high_now: bool, traffic: u64, now: Instant) -> bool {
         if traffic - self.sample.0 >= BULK {
             self.bulk_at = Some(now);
         }
@@ -251,7 +251,8 @@ async fn watch(consensus: &Consensus, health: &Health) {
         *health.alarm.lock() = cause.filter(|cause| *cause != WITNESS);
         let is_delayed = store.queues().apply_delay() >= STALLED_AFTER;
         let cause = cause.or(is_delayed.then_some("disk: apply waits for slow backing files"));
-        let is_distant = latency.is_high_latency(peers.has_high_latency(), frame::traffic(), now);
+        let is_distant =
+            latency.update_high_latency(peers.has_high_latency(), frame::traffic(), now);
         let cause = cause.or(is_distant.then_some("network: high latency to the other voters"));
         // Without a healthy voter this node must stay eligible: the leader may have a worse fault.
         let is_unreachable = peers.is_unreachable_for_member() && peers.has_healthy_voter();
@@ -277,7 +278,7 @@ async fn watch(consensus: &Consensus, health: &Health) {
         let defers = has_leader && peers.voter_with_better_clock().is_some();
         let is_eligible = !declines && !defers;
         health.update_candidacy(raft, |candidacy| candidacy.is_eligible = is_eligible);
-        log_reason(&mut logged, declines, cause);
+        log_declining(&mut logged, declines, cause);
         let again = transferred_at.is_none_or(|at| now.duration_since(at) >= TRANSFER_RETRY);
         let term = consensus.metrics().current_term;
         let is_stalled = is_log_full || lag >= STALLED_AFTER || store.alarm().is_some();
@@ -357,7 +358,7 @@ pub fn has_disk_pressure(consensus: &Consensus) -> bool {
 
 /// Logs each `cause` for declining leadership once, and the return to health.  `logged` holds the
 /// causes logged so far, and is empty unless this node declines.
-fn log_reason(logged: &mut Vec<&'static str>, declines: bool, cause: Option<&'static str>) {
+fn log_declining(logged: &mut Vec<&'static str>, declines: bool, cause: Option<&'static str>) {
     if declines {
         let cause = cause.or(logged.is_empty().then_some("recently unhealthy"));
         if let Some(cause) = cause.filter(|cause| !logged.contains(cause)) {
@@ -399,7 +400,7 @@ mod tests {
         let mut traffic = 0;
         let is_high_latency = |second: &u64| {
             traffic += bytes_in_second(*second);
-            latency.is_high_latency(true, traffic, start + Duration::from_secs(*second))
+            latency.update_high_latency(true, traffic, start + Duration::from_secs(*second))
         };
         (0..20).filter(is_high_latency).collect()
     }

@@ -62,7 +62,7 @@ pub async fn run(consensus: Consensus) {
     let mut chain = obtain_chain(&consensus).await;
     loop {
         tick(RETRY).await;
-        if !is_own(&consensus, &chain) {
+        if !certifies_this_node(&consensus, &chain) {
             chain = obtain_chain(&consensus).await;
         }
         let mut members = consensus.peers.members();
@@ -84,7 +84,7 @@ fn own_identity(consensus: &Consensus) -> Option<Identity> {
 }
 
 /// Whether `chain` certifies this node's present ID, data directory and key.
-fn is_own(consensus: &Consensus, chain: &[Certificate]) -> bool {
+fn certifies_this_node(consensus: &Consensus, chain: &[Certificate]) -> bool {
     let own = (
         consensus.id(),
         consensus.store.id().0,
@@ -99,7 +99,7 @@ fn is_own(consensus: &Consensus, chain: &[Certificate]) -> bool {
 fn stored_chain(consensus: &Consensus) -> Option<Vec<Certificate>> {
     let mut chain = block_in_place(|| consensus.store.chain());
     // An interrupted dfsctl rekey leaves a certificate for a key that was never used.
-    while !is_own(consensus, &chain) {
+    while !certifies_this_node(consensus, &chain) {
         chain.pop()?;
     }
     Some(chain)
@@ -107,7 +107,7 @@ fn stored_chain(consensus: &Consensus) -> Option<Vec<Certificate>> {
 
 /// Whether this node probably has the oldest key of the running members that can sign: the lowest
 /// ID, with replaced nodes last.  A node without a leader may not know yet which are running.
-fn is_oldest(consensus: &Consensus) -> bool {
+fn has_oldest_key(consensus: &Consensus) -> bool {
     let age = |node| (consensus.store.known_peers().is_replaced(node), node);
     let mut running = consensus.peers.members();
     running.retain(|node| consensus.is_up(*node));
@@ -138,7 +138,7 @@ async fn obtain_chain(consensus: &Consensus) -> Vec<Certificate> {
         signers.retain(|signer| consensus.is_up(*signer));
         for link in signers.into_iter().filter_map(|id| peers.control(id).ok()) {
             let chain = match link.call(PeerMsg::Certify, REQUEST_TIMEOUT).await {
-                Ok(PeerMsg::CertifyRep(chain)) if is_own(consensus, &chain) => chain,
+                Ok(PeerMsg::CertifyRep(chain)) if certifies_this_node(consensus, &chain) => chain,
                 _ => continue,
             };
             match block_in_place(|| store.save_chain(&chain)) {
@@ -155,7 +155,7 @@ async fn obtain_chain(consensus: &Consensus) -> Vec<Certificate> {
 pub fn certify(consensus: &Consensus, node: NodeId) -> Option<Vec<Certificate>> {
     let member = find_member(consensus, node).ok();
     let identity = member.filter(|member| !is_departing(member))?.identity;
-    let chain = stored_chain(consensus).or_else(|| is_oldest(consensus).then(Vec::new))?;
+    let chain = stored_chain(consensus).or_else(|| has_oldest_key(consensus).then(Vec::new))?;
     extend(consensus, chain, node, &identity).ok()
 }
 

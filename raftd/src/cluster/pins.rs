@@ -31,14 +31,14 @@ use common::log_info;
 /// Corrects the pins (the peers' keys that this node has stored) that differ from the member table,
 /// after a read barrier has made that current.  Call it before a pin is copied to the table.
 pub(super) async fn check(consensus: &Consensus) -> Result<(), String> {
-    if differing(consensus).is_empty() {
+    if peers_with_wrong_pins(consensus).is_empty() {
         return Ok(());
     }
     let current = consensus.sync(TIMEOUT / 5).await;
     current.map_err(|e| e.to_string())?;
     let peers = &consensus.peers;
     let known_peers = consensus.store.known_peers();
-    for (node, key, identity) in differing(consensus) {
+    for (node, key, identity) in peers_with_wrong_pins(consensus) {
         let corrected = block_in_place(|| match identity {
             Some(identity) => known_peers.pin_member(node, &identity),
             None => known_peers.forget(node, key),
@@ -55,7 +55,7 @@ pub(super) async fn check(consensus: &Consensus) -> Result<(), String> {
 
 /// The peers whose pins (stored key and data directory ID) differ from this node's member table.
 /// Each comes with its pinned key, and with its identity in the table unless that is retired.
-fn differing(consensus: &Consensus) -> Vec<(NodeId, PublicKey, Option<Identity>)> {
+fn peers_with_wrong_pins(consensus: &Consensus) -> Vec<(NodeId, PublicKey, Option<Identity>)> {
     let known_peers = consensus.store.known_peers();
     let pin = |(node, _)| Some((node, known_peers.store_of(node)?, known_peers.key_of(node)?));
     // Read the pins first: apply changes them after the table.

@@ -161,7 +161,7 @@ fn has_work(consensus: &Consensus, my_addr: Option<SocketAddr>) -> bool {
         || !replace::lost_logs(consensus).is_empty()
         || next_cluster_version(consensus).is_some()
         || lacks_identity(consensus)
-        || !rekey::uncommitted(consensus).is_empty()
+        || !rekey::uncommitted_keys(consensus).is_empty()
         || !outdated_identities(consensus, my_addr, &table).is_empty()
         || !table.iter().all(is_in_effect)
 }
@@ -266,7 +266,7 @@ async fn converge(consensus: &Consensus, node: NodeId, role: MemberRole) -> Resu
             change_membership(consensus, RemoveVoters([node].into()), true).await?;
             log_info!("node {node}: no longer a voter");
         }
-        Leaving | Removed if is_member && !knows_removal(consensus, &m, node) => {}
+        Leaving | Removed if is_member && !may_stop_replicating_to(consensus, &m, node) => {}
         Leaving | Removed if is_member => {
             change_membership(consensus, RemoveNodes([node].into()), false).await?;
         }
@@ -297,7 +297,11 @@ async fn converge(consensus: &Consensus, node: NodeId, role: MemberRole) -> Resu
 
 /// Whether the leader can stop replicating to the departing `node`: it has applied the latest
 /// membership change, or is down and cannot.
-fn knows_removal(consensus: &Consensus, m: &RaftMetrics<TypeConfig>, node: NodeId) -> bool {
+fn may_stop_replicating_to(
+    consensus: &Consensus,
+    m: &RaftMetrics<TypeConfig>,
+    node: NodeId,
+) -> bool {
     let is_up = consensus.peers.view(node).is_some_and(|view| view.up);
     let changed = m.membership_config.log_id().map_or(0, |id| id.index);
     !is_up || consensus.peers.applied(node) >= changed

@@ -86,7 +86,7 @@ fn switch_key(consensus: &Consensus) -> io::Result<()> {
 }
 
 /// The running members whose new keys the member table lacks, each with its old and its new key.
-pub(super) fn uncommitted(consensus: &Consensus) -> Vec<(NodeId, PublicKey, PublicKey)> {
+pub(super) fn uncommitted_keys(consensus: &Consensus) -> Vec<(NodeId, PublicKey, PublicKey)> {
     let store = &consensus.store;
     let mut found = Vec::new();
     for (node, member) in member_table(consensus) {
@@ -104,7 +104,7 @@ pub(super) fn uncommitted(consensus: &Consensus) -> Vec<(NodeId, PublicKey, Publ
 /// may be from a thief of the old key.
 pub(super) async fn commit_new_keys(consensus: &Consensus) -> Result<(), String> {
     let mut done = Ok(());
-    for (node, old, new) in uncommitted(consensus) {
+    for (node, old, new) in uncommitted_keys(consensus) {
         if consensus.peers.answers_with(node, new).await {
             let old = old.0;
             let new = new.0;

@@ -56,7 +56,7 @@ pub fn init(tx: &mut WriteView<'_>) -> MetaResult<()> {
 
 /// Applies the log entry at `index`.  An error leaves the store inconsistent: raftd must exit.
 pub fn apply(tx: &mut WriteView<'_>, index: u64, cmd: &Command) -> MetaResult<(Verdict, Effects)> {
-    admit_and_execute(tx, index, cmd, None)
+    execute_once(tx, index, cmd, None)
 }
 
 /// Applies an operation whose node reported success before the commit, under the write delegation
@@ -67,7 +67,7 @@ pub fn apply_acknowledged(
     cmd: &Command,
     delegation: u64,
 ) -> MetaResult<(Verdict, Effects)> {
-    admit_and_execute(tx, index, cmd, Some(delegation))
+    execute_once(tx, index, cmd, Some(delegation))
 }
 
 /// Applies one operation of the log entry at `index`.  Also returns the previous size of its
@@ -107,7 +107,7 @@ pub fn speculate(
 /// Executes a log entry exactly once, and stores its outcome for retransmissions.  It is refused if
 /// it is out of sequence, touches inodes delegated to another session, or writes under a lost lock.
 /// `acknowledged_under` is the `delegation` of `apply_acknowledged`, which must still be valid.
-fn admit_and_execute(
+fn execute_once(
     tx: &mut WriteView<'_>,
     index: u64,
     cmd: &Command,

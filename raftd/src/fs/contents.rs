@@ -93,7 +93,7 @@ impl Execution<'_, '_> {
         offset: u64,
         end: u64,
     ) -> OpResult<()> {
-        let plan = self.plan(ino, inode, offset..end)?;
+        let plan = self.plan_allocation(ino, inode, offset..end)?;
         let blocks = end.div_ceil(BLOCK) - offset / BLOCK;
         let limits = self.admit_write(blocks, offset < inode.size() && plan.blocks < blocks)?;
         let copies = self.plan_copies(ino, inode, Overwrite::Write(offset..end), plan.blocks)?;
@@ -155,10 +155,10 @@ impl Execution<'_, '_> {
 
     /// Truncates or extends a file that has, or now needs, a backing file.  Growth adds a hole.
     fn resize_backing(&mut self, ino: InodeNo, inode: &mut Inode, new: u64) -> OpResult<()> {
-        if new == 0 && self.leave_file(ino, inode)? {
+        if new == 0 && self.leave_file_to_snapshots(ino, inode)? {
             return Ok(());
         }
-        let plan = self.plan(ino, inode, 0..0)?;
+        let plan = self.plan_allocation(ino, inode, 0..0)?;
         let copies = self.plan_copies(ino, inode, Overwrite::Clear(new..inode.size()), 0)?;
         self.allocate(ino, inode, &plan, new)?;
         let file = self.make_copies(copies)?;
@@ -186,7 +186,7 @@ impl Execution<'_, '_> {
     }
 
     /// Plans to allocate the blocks of this byte range, and those for the file's inline data.
-    pub(super) fn plan(
+    pub(super) fn plan_allocation(
         &self,
         ino: InodeNo,
         inode: &Inode,

@@ -267,7 +267,7 @@ impl Execution<'_, '_> {
             Op::LapseLease { session: lapsed } => done(self.lapse_lease(*lapsed)),
             Op::RenewLease => done(self.end_lapse(proposer?)),
             Op::ContestLocks { ino, request } => {
-                done(self.contest(*ino, &request.lock(owner(0, request.owner)?, 0)))
+                done(self.take_from_lapsed_rivals(*ino, &request.lock(owner(0, request.owner)?, 0)))
             }
         }
     }

@@ -35,7 +35,7 @@ use std::ops::Range;
 const TAIL_RANGES_MAX: usize = 16;
 
 /// Where one log entry stops, to keep apply short: at the end, or at the next multiple of 1 GiB.
-fn stop(what: &Fallocate) -> u64 {
+fn end_of_entry(what: &Fallocate) -> u64 {
     let step = trim::STEP as u64 * EXTENT_BYTES;
     let end = what.offset.saturating_add(what.len);
     end.min((what.offset / step + 1).saturating_mul(step))
@@ -43,7 +43,7 @@ fn stop(what: &Fallocate) -> u64 {
 
 /// The part of the request that needs further log entries after the first, if any.
 pub fn rest(what: &Fallocate) -> Option<Fallocate> {
-    let offset = stop(what);
+    let offset = end_of_entry(what);
     let len = what.offset.saturating_add(what.len) - offset;
     (len > 0).then_some(Fallocate {
         offset,
@@ -74,7 +74,7 @@ impl Execution<'_, '_> {
             self.check_quota(inode.tree, least, 0)?;
         }
         let end = if trim::is_enabled(self.tx)? {
-            stop(what)
+            end_of_entry(what)
         } else {
             end
         };
@@ -169,7 +169,7 @@ impl Execution<'_, '_> {
         bytes: &Range<u64>,
         new: u64,
     ) -> OpResult<()> {
-        let plan = self.plan(ino, inode, bytes.clone())?;
+        let plan = self.plan_allocation(ino, inode, bytes.clone())?;
         let cleared = match how {
             FallocateMode::Zero => bytes.clone(),
             _ => 0..0,

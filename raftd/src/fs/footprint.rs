@@ -67,8 +67,8 @@ impl InodeSet {
     /// `with_subtrees`, moving a directory yields all inodes, because any of them may be beneath
     /// it.
     fn edited(v: &View<'_>, edit: Edit, with_subtrees: bool) -> MetaResult<InodeSet> {
-        let named = named(v, edit)?;
-        if with_subtrees && moved(edit, named).any(|entry| entry.is_dir()) {
+        let named = named_entries(v, edit)?;
+        if with_subtrees && moved_entries(edit, named).any(|entry| entry.is_dir()) {
             return Ok(InodeSet::all());
         }
         let named = named.into_iter().flatten().map(|entry| entry.ino);
@@ -114,12 +114,14 @@ pub fn edits<'o>(v: &View<'_>, op: &'o Op) -> MetaResult<impl Iterator<Item = Ed
 }
 
 /// The existing inodes to which `op` gives a new name in the state `v`.
-pub fn published(v: &View<'_>, op: &Op) -> MetaResult<Vec<InodeNo>> {
+pub fn newly_named(v: &View<'_>, op: &Op) -> MetaResult<Vec<InodeNo>> {
     let mut inodes = Vec::new();
     for edit in edits(v, op)? {
         match edit {
             Edit::Link(ino, _) => inodes.push(ino),
-            Edit::Rename(..) => inodes.extend(moved(edit, named(v, edit)?).map(|entry| entry.ino)),
+            Edit::Rename(..) => {
+                inodes.extend(moved_entries(edit, named_entries(v, edit)?).map(|entry| entry.ino))
+            }
             _ => {}
         }
     }
@@ -127,7 +129,7 @@ pub fn published(v: &View<'_>, op: &Op) -> MetaResult<Vec<InodeNo>> {
 }
 
 /// The entry that `edit` removes or moves, and the one at the target of a rename.
-pub fn named(v: &View<'_>, edit: Edit) -> MetaResult<[Option<NameRecord>; 2]> {
+pub fn named_entries(v: &View<'_>, edit: Edit) -> MetaResult<[Option<NameRecord>; 2]> {
     let names = edit.names().filter(|_| edit.removes_names());
     let mut found = names.map(|(dir, name)| dirent::find(v, dir, name));
     let mut next = || found.next().unwrap_or(Ok(None));
@@ -136,7 +138,7 @@ pub fn named(v: &View<'_>, edit: Edit) -> MetaResult<[Option<NameRecord>; 2]> {
 
 /// The entries to which a rename gives another name: its source and, in an exchange, its target
 /// too.  `named` holds those two.  Any other edit moves nothing.
-fn moved(edit: Edit, named: [Option<NameRecord>; 2]) -> impl Iterator<Item = NameRecord> {
+fn moved_entries(edit: Edit, named: [Option<NameRecord>; 2]) -> impl Iterator<Item = NameRecord> {
     let count = match edit {
         Edit::Rename(_, _, exchange) => 1 + usize::from(exchange),
         _ => 0,

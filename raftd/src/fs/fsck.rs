@@ -276,7 +276,9 @@ pub fn run(meta: &Meta, notes: &mut Notes, time: Time, last: InodeNo) -> MetaRes
     for_each(meta, &[BY_COOKIE], |key, value| {
         fsck.check_cookie_record(key, value)
     })?;
-    for_each(meta, &[BY_NAME], |key, value| fsck.name(key, value))?;
+    for_each(meta, &[BY_NAME], |key, value| {
+        fsck.check_name_record(key, value)
+    })?;
     for ino in fsck.dirs.keys().copied().collect::<Vec<_>>() {
         fsck.ensure_dir(&mut meta.write(), ino)?;
         fsck.break_loop(ino)?;
@@ -300,7 +302,9 @@ pub fn run(meta: &Meta, notes: &mut Notes, time: Time, last: InodeNo) -> MetaRes
             }
         })?;
     }
-    for_each(meta, &[QUOTA], |key, value| fsck.quota(key, value))?;
+    for_each(meta, &[QUOTA], |key, value| {
+        fsck.check_quota_root(key, value)
+    })?;
     let mut tx = meta.write();
     let mut sup = superblock::load(&tx)?;
     sup.next_ino = sup.next_ino.max(InodeNo(fsck.last + 1));
@@ -342,7 +346,7 @@ impl Fsck<'_> {
     /// Checks the by-name record of a directory entry.  Removes it if its cookie belongs to another
     /// name, its file is lost, or it is a directory's second name.  Otherwise counts it, and
     /// restores its by-cookie record or its directory inode if they are missing.
-    fn name(&mut self, key: &[u8], value: &[u8]) -> MetaResult<()> {
+    fn check_name_record(&mut self, key: &[u8], value: &[u8]) -> MetaResult<()> {
         let parent = InodeNo(number(key, 1)?);
         let name = key.get(9..).unwrap_or_default();
         let entry: NameRecord = decode(value, "dirent")?;
@@ -378,12 +382,19 @@ impl Fsck<'_> {
                 Repair,
             )?;
         }
-        self.link(parent, name, entry.cookie, entry.ino, inode.is_dir());
+        self.count_link(parent, name, entry.cookie, entry.ino, inode.is_dir());
         Ok(())
     }
 
     /// Counts a valid directory entry in the in-memory totals of `parent` and of `ino`.
-    fn link(&mut self, parent: InodeNo, name: &[u8], cookie: Cookie, ino: InodeNo, is_dir: bool) {
+    fn count_link(
+        &mut self,
+        parent: InodeNo,
+        name: &[u8],
+        cookie: Cookie,
+        ino: InodeNo,
+        is_dir: bool,
+    ) {
         let dir = self.dirs.entry(parent).or_default();
         dir.last_cookie = dir.last_cookie.max(cookie.0);
         dir.entries += 1;
@@ -489,7 +500,7 @@ impl Fsck<'_> {
     ) -> MetaResult<()> {
         let last = self.dirs.get(&parent).map_or(0, |dir| dir.last_cookie);
         let cookie = FIRST_COOKIE.max(Cookie(last + 1));
-        self.link(parent, name, cookie, ino, is_dir);
+        self.count_link(parent, name, cookie, ino, is_dir);
         dirent::set(tx, parent, name, cookie, ino, mode, Repair)
     }
 
@@ -529,7 +540,7 @@ impl Fsck<'_> {
     }
 
     /// Deletes and reports a quota whose root directory is lost or not charged to it.
-    fn quota(&mut self, key: &[u8], value: &[u8]) -> MetaResult<()> {
+    fn check_quota_root(&mut self, key: &[u8], value: &[u8]) -> MetaResult<()> {
         let quota: Quota = decode(value, "quota")?;
         let mut tx = self.meta.write();
         let tree = TreeNo(number(key, 1)?);

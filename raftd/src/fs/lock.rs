@@ -367,7 +367,8 @@ impl Execution<'_, '_> {
         if !lock_limit::admits(self.tx, lock.class(), before.len(), 2)? {
             return Err(FsError::NoLocks.into());
         }
-        // A session whose lease has run out blocks no request: `contest` below takes its locks.
+        // A session whose lease has run out blocks no request: `take_from_lapsed_rivals` below
+        // takes its locks.
         let lapsed = lapsed_rivals(self.tx, &before, &lock)?;
         before.held.retain(|it| !lapsed.contains(&it.owner.session));
         let must_wait = before.is_blocked(&lock, if wait { usize::MAX } else { 0 });
@@ -380,7 +381,7 @@ impl Execution<'_, '_> {
         if lapsed.is_empty() {
             self.displace(ino, &lock)?;
         } else {
-            self.contest(ino, &lock)?;
+            self.take_from_lapsed_rivals(ino, &lock)?;
             before = get(self.tx, ino)?;
         }
         let mut locks = before.clone();

@@ -237,7 +237,7 @@ impl Execution<'_, '_> {
         };
         quota.limit.set(bytes, inodes);
         put(self.tx, tree, &quota)?;
-        self.adopt(tree, ino, &mut inode)?;
+        self.charge_if_uncharged(tree, ino, &mut inode)?;
         self.put_quota_tree(ino, inode.tree)?;
         Ok(Reply::Done)
     }
@@ -299,7 +299,7 @@ impl Execution<'_, '_> {
 
     /// Charges an inode to the directory quota `tree`, unless it already has one.  A directory is
     /// queued, so that the background scan charges its entries too.  The caller saves the inode.
-    pub(super) fn adopt(
+    pub(super) fn charge_if_uncharged(
         &mut self,
         tree: TreeNo,
         ino: InodeNo,
@@ -355,7 +355,7 @@ impl Execution<'_, '_> {
             for (_, ino) in &found {
                 let mut inode = inode::linked(self.tx, *ino)?;
                 if inode.tree != tree {
-                    self.adopt(tree, *ino, &mut inode)?;
+                    self.charge_if_uncharged(tree, *ino, &mut inode)?;
                     self.put_quota_tree(*ino, inode.tree)?;
                 }
             }

@@ -188,7 +188,7 @@ impl Execution<'_, '_> {
     fn adopt_moved(&mut self, r: &mut Rename<'_>, ino: InodeNo, into: InodeNo) -> MetaResult<()> {
         let tree = r.get(into)?.tree;
         if quota::get(self.tx, tree)?.is_some_and(|quota| quota.counting) {
-            self.adopt(tree, ino, r.get_mut(ino)?)?;
+            self.charge_if_uncharged(tree, ino, r.get_mut(ino)?)?;
         }
         Ok(())
     }

@@ -63,8 +63,8 @@ impl Execution<'_, '_> {
             self.chmod_acl(ino, &inode)?;
         }
         self.kill_priv(ino, &mut inode, kill_priv)?;
-        inode.atime = set.atime.map_or(inode.atime, |t| self.at(t));
-        inode.mtime = set.mtime.map_or(inode.mtime, |t| self.at(t));
+        inode.atime = set.atime.map_or(inode.atime, |t| self.resolve_time(t));
+        inode.mtime = set.mtime.map_or(inode.mtime, |t| self.resolve_time(t));
         inode.ctime = self.time;
         self.put_inode(ino, &inode)?;
         self.inode_changed(ino, data);
@@ -92,7 +92,7 @@ impl Execution<'_, '_> {
     }
 
     /// Resolves a requested time.  "Now" is the time of the log entry, so that all nodes agree.
-    fn at(&self, time: SetTime) -> Time {
+    fn resolve_time(&self, time: SetTime) -> Time {
         match time {
             SetTime::Now => self.time,
             SetTime::At(time) => time,

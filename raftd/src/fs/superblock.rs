@@ -145,7 +145,7 @@ impl Superblock {
 
     /// Whether the high bits of all inode numbers are free for the slot number that tells snapshots
     /// apart.  Only a salvage can have raised the numbers too far.
-    pub fn fits_slots(&self) -> bool {
+    pub fn leaves_bits_for_slots(&self) -> bool {
         common::snapshot::split_ino(self.next_ino).0 == 0
     }
 

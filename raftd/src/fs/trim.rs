@@ -97,7 +97,7 @@ impl Execution<'_, '_> {
         };
         if inode.is_hidden() {
             self.uncharge_hidden(ino, &inode)?;
-            return self.hide(ino, &inode);
+            return self.keep_for_snapshots(ino, &inode);
         }
         let freed = self.free_beyond(ino, inode.size())?;
         if let Contents::Backing { blocks, .. } = &mut inode.contents {

@@ -113,8 +113,8 @@ impl Execution<'_, '_> {
         }
         let value = payload.bytes().map_err(MetaError::Io)?;
         let value = match namespace {
-            Namespace::AclAccess => access_acl(&mut inode, &value, cred)?,
-            Namespace::AclDefault => Some(acl(&value)?.encode()),
+            Namespace::AclAccess => apply_access_acl(&mut inode, &value, cred)?,
+            Namespace::AclDefault => Some(decode_new_acl(&value)?.encode()),
             _ => Some(value.to_vec()),
         };
         self.put_xattr(ino, &mut inode, name, value)?;
@@ -163,7 +163,7 @@ impl Execution<'_, '_> {
         let new = value.as_ref().map(|new| cost(name, new));
         let left = match inode.xattrs.checked_sub(old.unwrap_or(0)) {
             Some(left) => left,
-            None => self.count_others(ino, name)?,
+            None => self.recount_other_xattrs(ino, name)?,
         };
         let total = left + new.unwrap_or(0);
         if new > old && total > XATTRS_MAX {
@@ -196,7 +196,7 @@ impl Execution<'_, '_> {
     }
 
     /// Recounts the bytes of all attributes except `but`, after `Inode::xattrs` proved wrong.
-    fn count_others(&mut self, ino: InodeNo, but: &[u8]) -> MetaResult<u32> {
+    fn recount_other_xattrs(&mut self, ino: InodeNo, but: &[u8]) -> MetaResult<u32> {
         self.miscounted = true;
         let mut bytes = 0;
         for name in names(self.tx, ino)?.iter().filter(|name| *name != but) {
@@ -242,7 +242,7 @@ impl Execution<'_, '_> {
         let Some(old) = key.get(self.tx)? else {
             return Ok(());
         };
-        let mut acl = stored(old)?;
+        let mut acl = decode_stored_acl(old)?;
         acl.chmod(inode.mode);
         // The size is unchanged, so no counter needs updating.
         self.put_versioned(ino, &key, acl.encode())
@@ -268,7 +268,7 @@ impl Execution<'_, '_> {
             inode.mode &= !(umask & RWX);
             return Ok([None, None]);
         };
-        let mut acl = stored(default)?;
+        let mut acl = decode_stored_acl(default)?;
         inode.mode = inode.mode & !RWX | acl.create(inode.mode);
         let (_, all) = acl.mode();
         let access = (!all).then(|| (ACL_ACCESS, acl.encode()));
@@ -349,7 +349,7 @@ fn check_owner(namespace: Namespace, inode: &Inode, check: &PermCheck) -> Result
 }
 
 /// Decodes and validates an ACL that a client wants to set.
-fn acl(value: &[u8]) -> Result<Acl, FsError> {
+fn decode_new_acl(value: &[u8]) -> Result<Acl, FsError> {
     if value.len() > ACL_SIZE_MAX {
         return Err(FsError::TooLong);
     }
@@ -357,7 +357,7 @@ fn acl(value: &[u8]) -> Result<Acl, FsError> {
 }
 
 /// Decodes a stored ACL.  It was validated when it was set, so an error means corruption.
-fn stored(value: &[u8]) -> MetaResult<Acl> {
+fn decode_stored_acl(value: &[u8]) -> MetaResult<Acl> {
     Acl::decode(value).map_err(|_| MetaError::Corrupt("acl"))
 }
 
@@ -366,8 +366,12 @@ fn stored(value: &[u8]) -> MetaResult<Acl> {
 ///
 /// As chmod(2) does, this clears set-group-ID on a file if the caller is not in its group; fused
 /// passes that group in `cred` if the caller is a member.  For directories, fused clears the bit.
-fn access_acl(inode: &mut Inode, value: &[u8], cred: Cred) -> Result<Option<Vec<u8>>, FsError> {
-    let acl = acl(value)?;
+fn apply_access_acl(
+    inode: &mut Inode,
+    value: &[u8],
+    cred: Cred,
+) -> Result<Option<Vec<u8>>, FsError> {
+    let acl = decode_new_acl(value)?;
     let (mode, all) = acl.mode();
     inode.mode = inode.mode & !RWX | mode;
     inode.drop_foreign_sgid(cred);

@@ -133,10 +133,10 @@ impl PartialCopy {
         let limit = gain_min() / STEP_SHARE;
         for record in old.db.range(&source, &bounds)? {
             let (key, stored) =
-                record.map_err(|e| old.damaged(after.unwrap_or_default(), Some(e)))?;
+                record.map_err(|e| old.report_damage(after.unwrap_or_default(), Some(e)))?;
             let is_recomputable = key.starts_with(BLOCK_CHECKSUMS) && is_key_intact(key, stored);
             if !is_recomputable && verified_value(key, stored).is_none() {
-                return Err(old.damaged(key, None));
+                return Err(old.report_damage(key, None));
             }
             records.push((key, stored));
             bytes += (key.len() + stored.len()) as u64;
@@ -184,7 +184,7 @@ impl Meta {
 
     /// Runs `free`, which removes a database file, with `is_freeing` set.  A measurement of the
     /// disk then knows that the free space is about to rise.
-    fn freeing<T>(&self, free: impl FnOnce() -> T) -> T {
+    fn while_freeing<T>(&self, free: impl FnOnce() -> T) -> T {
         self.is_freeing.store(true, Ordering::SeqCst);
         let result = free();
         self.is_freeing.store(false, Ordering::SeqCst);
@@ -223,7 +223,7 @@ impl Meta {
             state.copy = Some(copy);
             return Ok(CompactionStep::Copied);
         }
-        self.freeing(|| self.install(copy, old))?;
+        self.while_freeing(|| self.install(copy, old))?;
         state.is_first_taken = !state.is_first_taken;
         Ok(CompactionStep::Finished)
     }
@@ -273,7 +273,7 @@ impl Meta {
     pub(super) fn discard_copy(&self, state: &mut Compaction) {
         if let Some(copy) = state.copy.take() {
             drop(copy);
-            self.freeing(|| remove_copies(dir_of(&self.lmdb().path)));
+            self.while_freeing(|| remove_copies(dir_of(&self.lmdb().path)));
         }
     }
 }

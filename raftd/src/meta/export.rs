@@ -139,7 +139,7 @@ impl Exporter {
         let bounds = (Bound::Included(first), Bound::Unbounded);
         let mut changes = export.changes.range(Key::new(first)..).peekable();
         for record in lmdb.db.range(&export.txn, &bounds)? {
-            let (key, stored) = record.map_err(|e| lmdb.damaged(from, Some(e)))?;
+            let (key, stored) = record.map_err(|e| lmdb.report_damage(from, Some(e)))?;
             // Merge in the in-memory changes up to this key.  A change of the key itself hides it.
             let mut is_hidden = false;
             while let Some((changed, value)) = changes.next_if(|(k, _)| k.as_slice() <= key) {
@@ -149,7 +149,8 @@ impl Exporter {
                 }
             }
             if !is_hidden {
-                let value = verified_value(key, stored).ok_or_else(|| lmdb.damaged(key, None))?;
+                let value =
+                    verified_value(key, stored).ok_or_else(|| lmdb.report_damage(key, None))?;
                 if is_full(key, Some(value)) {
                     return Ok(true);
                 }

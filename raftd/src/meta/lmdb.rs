@@ -175,9 +175,9 @@ impl Lmdb {
     pub fn verify_records(&self) -> MetaResult<()> {
         let txn = self.env.read_txn()?;
         for record in self.db.iter(&txn)? {
-            let (key, stored) = record.map_err(|e| self.damaged(FORMAT_KEY, Some(e)))?;
+            let (key, stored) = record.map_err(|e| self.report_damage(FORMAT_KEY, Some(e)))?;
             if verified_value(key, stored).is_none() && !key.starts_with(BLOCK_CHECKSUMS) {
-                return Err(self.damaged(key, None));
+                return Err(self.report_damage(key, None));
             }
         }
         Ok(())
@@ -194,7 +194,7 @@ impl Lmdb {
     }
 
     /// Builds the error for a corrupt record, notes it for the alarm, and logs it the first time.
-    pub fn damaged(&self, key: &[u8], cause: Option<heed::Error>) -> MetaError {
+    pub fn report_damage(&self, key: &[u8], cause: Option<heed::Error>) -> MetaError {
         if cause.is_some() {
             self.broken.store(true, Ordering::Relaxed);
         }
@@ -219,7 +219,7 @@ impl Lmdb {
                 let cause = None;
                 Err(MetaError::Damaged { key, cause })
             }
-            None => Err(self.damaged(key, None)),
+            None => Err(self.report_damage(key, None)),
             value => Ok(value),
         }
     }
@@ -227,7 +227,7 @@ impl Lmdb {
     /// Returns the record with its checksums, even if its value is corrupt.  The key is verified.
     pub fn find_unverified<'t>(&self, txn: &'t RoTxn, key: &[u8]) -> MetaResult<Option<&'t [u8]>> {
         match self.stored(txn, key)? {
-            Some(stored) if !is_key_intact(key, stored) => Err(self.damaged(key, None)),
+            Some(stored) if !is_key_intact(key, stored) => Err(self.report_damage(key, None)),
             stored => Ok(stored),
         }
     }
@@ -244,7 +244,7 @@ impl Lmdb {
         };
         let after = self.verify_neighbor(key, self.db.get_greater_than(txn, key))?;
         if before.is_some_and(|k| k > key) || after.is_some_and(|k| k < key) {
-            Err(self.damaged(key, None))
+            Err(self.report_damage(key, None))
         } else {
             Ok(None)
         }
@@ -258,9 +258,9 @@ impl Lmdb {
     ) -> MetaResult<Option<&'t [u8]>> {
         match found {
             Ok(Some((near, stored))) if is_key_intact(near, stored) => Ok(Some(near)),
-            Ok(Some((near, _))) => Err(self.damaged(near, None)),
+            Ok(Some((near, _))) => Err(self.report_damage(near, None)),
             Ok(None) => Ok(None),
-            Err(e) => Err(self.damaged(key, Some(e))),
+            Err(e) => Err(self.report_damage(key, Some(e))),
         }
     }
 

@@ -412,7 +412,7 @@ impl Meta {
 
     /// Raises the alarm that an export does not match its digest: records are missing or stale.
     pub fn report_digest_mismatch(&self) -> MetaError {
-        self.lmdb().damaged(DIGEST, None)
+        self.lmdb().report_damage(DIGEST, None)
     }
 
     /// Writes records, as exported by another node, durably to LMDB.

@@ -132,7 +132,7 @@ impl<'m> View<'m> {
         let lmdb = LmdbScan {
             lmdb: &self.lmdb,
             from: from.to_vec(),
-            records: lmdb.map_err(|e| self.lmdb.damaged(from, Some(e)))?,
+            records: lmdb.map_err(|e| self.lmdb.report_damage(from, Some(e)))?,
         };
         let from = &Key::new(from);
         let speculative = self.speculative_op.map(|_| &layers.speculative.map);
@@ -372,8 +372,8 @@ impl<'v> Iterator for LmdbScan<'v> {
     fn next(&mut self) -> Option<Self::Item> {
         Some(match self.records.next()? {
             Ok((key, stored)) if is_key_intact(key, stored) => Ok((key, stored)),
-            Ok((key, _)) => Err(self.lmdb.damaged(key, None)),
-            Err(e) => Err(self.lmdb.damaged(&self.from, Some(e))),
+            Ok((key, _)) => Err(self.lmdb.report_damage(key, None)),
+            Err(e) => Err(self.lmdb.report_damage(&self.from, Some(e))),
         })
     }
 }
@@ -427,7 +427,7 @@ impl<'v> Scan<'v> {
         let value = match (upper, stored) {
             (Some(value), _) => value.as_deref(),
             (None, Some(stored)) => match verified_value(key, stored) {
-                None => return Err(self.lmdb.damaged(key, None)),
+                None => return Err(self.lmdb.report_damage(key, None)),
                 value => value,
             },
             (None, None) => None,

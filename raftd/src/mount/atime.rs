@@ -47,7 +47,7 @@ pub(super) struct Accesses {
 
 impl Client {
     /// Queues an update of the atime of `ino`, if the mount wants one and it is due.
-    pub(super) fn accessed(&self, ino: InodeNo) {
+    pub(super) fn queue_atime_update(&self, ino: InodeNo) {
         let mounts = &self.mounts;
         if self.conf.read_only || self.conf.noatime || !mounts.can_propose_atime() {
             return;

@@ -48,7 +48,7 @@ impl Mounts {
 
     /// The number of the backing file of `ino`, if so many changes to it are waiting for the local
     /// disk that its writers should be slowed.
-    pub(super) fn long_queue(&self, ino: InodeNo) -> Option<InodeNo> {
+    pub(super) fn file_with_long_queue(&self, ino: InodeNo) -> Option<InodeNo> {
         let queues = Some(self.store.queues()).filter(|queues| queues.may_be_long())?;
         let file = self.applied_file(ino).ok()??.number;
         queues.is_long(file).then_some(file)
@@ -59,7 +59,7 @@ impl Client {
     /// Slows a writer: if many changes to `ino` are waiting for the local disk, waits until those
     /// are done, or `until`.
     pub(super) async fn wait_for_disk(&self, id: ReqId, ino: InodeNo, until: Instant) {
-        if let Some(file) = self.mounts.long_queue(ino) {
+        if let Some(file) = self.mounts.file_with_long_queue(ino) {
             log_debug!("inode {ino}: long queue: delaying its writer");
             // The wait only paces the writer, so a failure or timeout is no error.
             let _ = self.pause_file(id, file, until).await;
@@ -76,7 +76,7 @@ impl Client {
         has_data: bool,
         reply: impl FnOnce() + Send + 'static,
     ) {
-        let must_wait = has_data && self.mounts.long_queue(ino).is_some();
+        let must_wait = has_data && self.mounts.file_with_long_queue(ino).is_some();
         if !must_wait {
             self.mounts.send_held_replies(ino);
             return reply();

@@ -144,11 +144,11 @@ impl Client {
             }
             FusedToRaftd::Recalled { number } => self.gates.confirm(number),
             FusedToRaftd::CancelLock { id, ino } => self.cancel_lock(id, ino),
-            FusedToRaftd::Unlocked { number } => self.mounts.unlocked(number),
+            FusedToRaftd::Unlocked { number } => self.mounts.on_unlocked(number),
             FusedToRaftd::Latencies(latencies) => self.set_latencies(latencies),
             FusedToRaftd::Hang(hang) => self.set_hang(hang),
             FusedToRaftd::Traffic(traffic) => self.set_traffic(traffic),
-            FusedToRaftd::Load { number, report } => self.load_measured(number, report),
+            FusedToRaftd::Load { number, report } => self.on_load_measured(number, report),
             FusedToRaftd::LeaseUse {
                 reads,
                 unpinned_opens,

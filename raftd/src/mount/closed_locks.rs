@@ -128,7 +128,7 @@ impl Mounts {
     /// index that covers those unlocks.
     pub async fn await_unlocks(&self, ino: InodeNo) -> u64 {
         let deadline = Instant::now() + HOLDER_TIMEOUT;
-        let clients = self.kernels();
+        let clients = self.kernel_clients();
         join_all(clients.iter().map(|c| self.ask_mount(c, ino, deadline))).await;
         // `applied` may be published only after the replies to those unlocks.
         self.store.committed().max(*self.applied.borrow())
@@ -151,7 +151,7 @@ impl Mounts {
     }
 
     /// Handles fused's answer to `AwaitUnlocks`.
-    pub(super) fn unlocked(&self, number: u64) {
+    pub(super) fn on_unlocked(&self, number: u64) {
         if let Some(tx) = self.unlock_queries.waiting.lock().remove(&number) {
             // The asker may have timed out.
             let _ = tx.send(());

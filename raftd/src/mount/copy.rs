@@ -83,7 +83,7 @@ impl Client {
     /// needs few enough copies for one log entry.  An error gives None too, because apply reports
     /// it.
     fn step_end(&self, ino: InodeNo, bytes: Range<u64>) -> Option<u64> {
-        snapshot::next_to_copy(&self.mounts.store.meta().read(), ino, bytes).ok()?
+        snapshot::end_of_first_copy_step(&self.mounts.store.meta().read(), ino, bytes).ok()?
     }
 
     /// Before a large truncation or fallocate, commits the copies that snapshots need until only a
@@ -127,7 +127,8 @@ impl Client {
             if !self.needs_copy_steps(&request.op) {
                 return Ok(());
             }
-            block_in_place(|| snapshot::fits_copies(meta, ino, bytes.clone())).map_err(fs_error)?;
+            block_in_place(|| snapshot::check_space_for_copies(meta, ino, bytes.clone()))
+                .map_err(fs_error)?;
             let mut start = bytes.start;
             while let Some(end) = self.step_end(ino, start..bytes.end) {
                 self.set_step(id, Wait::Commit);

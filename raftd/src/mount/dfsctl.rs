@@ -84,10 +84,10 @@ impl Mounts {
 
     /// Gives a new file without a name to the client that asked for it.  If that client has
     /// gone or has given up, the file is released.
-    pub(super) fn staged(&self, ino: InodeNo, from: Option<ClientId>) {
+    pub(super) fn assign_staged_file(&self, ino: InodeNo, from: Option<ClientId>) {
         let client = self.all().into_iter().find(|c| Some(c.id) == from);
         let is_held = client.is_some_and(|client| {
-            client.opened(ino);
+            client.add_handle(ino);
             client.confirm(ino);
             // `detach` leaves the table before it closes the handles, so it sees this one.
             !self.is_detached(&client)

@@ -162,7 +162,7 @@ impl Client {
         if self.control.has_hung_up() {
             self.finished.send_replace(true);
         }
-        while !self.is_finished() && self.has_mutation_since(began) {
+        while !self.is_finished() && self.has_unanswered_mutation_before(began) {
             sleep(POLL).await;
         }
     }

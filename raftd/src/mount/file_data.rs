@@ -111,7 +111,7 @@ impl Mounts {
 
 impl Client {
     /// Executes a request for file data or checksums, which go into `bulk`.
-    pub(super) fn contents(
+    pub(super) fn serve_file_data(
         &self,
         op: &FsOp,
         paused: Paused,
@@ -145,7 +145,7 @@ impl Client {
                 let read = |file, size| {
                     // The inode has left the file of which fused has a descriptor.
                     if file != wanted {
-                        self.owe_backing(ino);
+                        self.note_missing_descriptor(ino);
                         return Err(FsError::Stale.into());
                     }
                     Ok((
@@ -220,7 +220,7 @@ impl Client {
                 }
                 NoData::Unapplied => None,
             };
-            cause = match self.contents(op, paused.as_ref(), bulk) {
+            cause = match self.serve_file_data(op, paused.as_ref(), bulk) {
                 Ok(reply) => return Ok(reply),
                 Err(cause) => cause,
             };
@@ -355,11 +355,13 @@ impl Client {
             ))
         };
         let opened = self.mounts.read_file(attr.ino, None, open);
-        opened.inspect_err(|_| self.owe_backing(attr.ino)).ok()?
+        opened
+            .inspect_err(|_| self.note_missing_descriptor(attr.ino))
+            .ok()?
     }
 
     /// Notes that fused lacks the descriptor of an open file.  It gets one at its next read.
-    pub(super) fn owe_backing(&self, ino: InodeNo) {
+    pub(super) fn note_missing_descriptor(&self, ino: InodeNo) {
         if let Some(open) = self.open.lock().get_mut(&ino) {
             open.lacks_backing = self.reads_directly();
         }
@@ -370,7 +372,7 @@ impl Client {
     pub(super) fn revoke_backing(&self, ino: InodeNo, file: InodeNo) {
         if let Some(local) = self.to_local_ino(ino).filter(|_| self.has_open(ino)) {
             self.push(&RaftdToFused::Backing { ino: local, file });
-            self.owe_backing(ino);
+            self.note_missing_descriptor(ino);
         }
     }
 

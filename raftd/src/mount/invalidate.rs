@@ -38,11 +38,11 @@ const INVALIDATION_MAX: Duration = Duration::from_secs(5);
 impl Mounts {
     /// Handles the changes of one applied entry: invalidates caches and releases
     /// orphans.  Called in log order, before the reply to `from`, the client that proposed it.
-    pub fn changed(&self, applied: &Applied, from: Option<ClientId>) {
+    pub fn handle_changes(&self, applied: &Applied, from: Option<ClientId>) {
         if applied.changes.is_empty() {
             return;
         }
-        let all = self.kernels();
+        let all = self.kernel_clients();
         for change in &applied.changes {
             match change {
                 Change::SessionEvicted { session } if self.proposer.session() == Some(*session) => {
@@ -71,7 +71,7 @@ impl Mounts {
                 // The inode is not open here, so no close will release it.
                 Change::Orphan { ino } if !self.has_open(*ino) => self.queue_release(*ino),
                 Change::Staged { ino, session } if self.proposer.session() == Some(*session) => {
-                    self.staged(*ino, from);
+                    self.assign_staged_file(*ino, from);
                 }
                 Change::Deleted { ino } => {
                     self.orphans.lock().released.remove(ino);
@@ -93,7 +93,7 @@ impl Mounts {
     pub async fn await_invalidations(&self) {
         let number = self.last_marker.fetch_add(1, Ordering::Relaxed) + 1;
         let until = Instant::now() + INVALIDATION_MAX;
-        let all = self.kernels();
+        let all = self.kernel_clients();
         for client in &all {
             client.push(&RaftdToFused::AwaitInvalidations { number });
         }
@@ -122,7 +122,7 @@ impl Mounts {
             } else {
                 log_warnx!("no quorum");
             }
-            for client in self.kernels() {
+            for client in self.kernel_clients() {
                 if client.conf.dirty && !now {
                     client.log_age();
                 }
@@ -224,7 +224,7 @@ impl Client {
                         .queue(&RaftdToFused::RecallGuard { ino, wanted });
                 }
             }
-            Change::Spilled { ino } => self.owe_backing(*ino),
+            Change::Spilled { ino } => self.note_missing_descriptor(*ino),
             Change::BackingReplaced { ino, file } => self.revoke_backing(*ino, *file),
             Change::Orphan { ino } if self.root() == Some(*ino) => {
                 self.root.store(0, Ordering::SeqCst);
@@ -232,7 +232,7 @@ impl Client {
             }
             Change::Orphan { ino } if CACHES_NAMES => {
                 if let Some(local) = known(*ino) {
-                    self.opened(*ino);
+                    self.add_handle(*ino);
                     self.control.queue(&RaftdToFused::Orphan { ino: local });
                 }
             }

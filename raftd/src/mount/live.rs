@@ -99,7 +99,9 @@ impl Mounts {
     /// Closes the connections before raftd stops, so that fused waits for the next raftd and gets
     /// no errors from this one.
     pub fn disconnect(&self) {
-        self.kernels().iter().for_each(|client| client.shutdown());
+        self.kernel_clients()
+            .iter()
+            .for_each(|client| client.shutdown());
     }
 }
 

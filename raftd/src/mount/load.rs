@@ -45,7 +45,7 @@ impl Mounts {
     /// this.
     pub async fn measure_load(&self, query: Query) -> Report {
         let window = self.meter.open(query);
-        let clients = self.kernels();
+        let clients = self.kernel_clients();
         let own = async move {
             sleep(query.length()).await;
             Some(window?.close())
@@ -88,7 +88,7 @@ impl Client {
     }
 
     /// Passes fused's report to the load query `number`, unless that has timed out.
-    pub(super) fn load_measured(&self, number: u64, report: Report) {
+    pub(super) fn on_load_measured(&self, number: u64, report: Report) {
         if let Some(sender) = self.load.queries.lock().remove(&number) {
             let _ = sender.send(report);
         }

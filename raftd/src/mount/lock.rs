@@ -35,7 +35,7 @@ const RESUME_POLL: Duration = Duration::from_millis(20);
 
 /// The callback that tells a client that a lock owner has lost its locks on an inode.  A mount
 /// without a connection learns of it from its claims.
-pub(super) fn lost(client: Weak<Client>) -> OnLoss {
+pub(super) fn lost_lock_callback(client: Weak<Client>) -> OnLoss {
     Box::new(move |ino, owner| {
         let Some(client) = client.upgrade().filter(|client| !client.is_finished()) else {
             return;
@@ -48,7 +48,7 @@ pub(super) fn lost(client: Weak<Client>) -> OnLoss {
 
 impl Mounts {
     /// Waits until every mount shows what was written before the grant of a lock at `index`.
-    pub async fn show_grant(&self, index: u64) {
+    pub async fn wait_until_writes_visible(&self, index: u64) {
         let _ = self.applied.clone().wait_for(|at| *at >= index).await;
         // After a restart, a mount drops its caches only when it has resumed.
         self.await_resumption().await;
@@ -67,8 +67,10 @@ impl Mounts {
     /// fused must assume that its locks may be lost.
     pub(super) async fn announce_lease(self: Arc<Self>) {
         loop {
-            self.locks.lease.renewed().await;
-            self.kernels().iter().for_each(|client| client.send_lease());
+            self.locks.lease.wait_renewed().await;
+            self.kernel_clients()
+                .iter()
+                .for_each(|client| client.send_lease());
         }
     }
 }
@@ -129,7 +131,7 @@ impl Client {
                     });
                     let may_downgrade =
                         kind == LockKind::Shared && locks.is_holder(self.locker, ino, owner);
-                    let _turn = self.take_turn(may_downgrade).await?;
+                    let _turn = self.wait_for_earlier_requests(may_downgrade).await?;
                     let caller = Requester {
                         mount: self.locker,
                         req: id,
@@ -145,7 +147,7 @@ impl Client {
                 } => {
                     self.resumption.lost_unlocking.lock().remove(&(ino, owner));
                     let ino = self.to_global_ino(ino)?;
-                    let _turn = self.take_turn(true).await?;
+                    let _turn = self.wait_for_earlier_requests(true).await?;
                     let done = move |index, result: Result<(), FsError>| {
                         client.reply(id, index, result.map(|()| FsRep::Done));
                     };
@@ -180,7 +182,7 @@ impl Client {
     /// Waits until the mount's earlier lock requests are proposed, and returns a guard that holds
     /// back later ones.  A request that `releases` a lock also waits until all mounts have proposed
     /// their acknowledged writes, to any file, because the next holder must see them.
-    async fn take_turn(&self, releases: bool) -> FsResult<MutexGuard<'_, ()>> {
+    async fn wait_for_earlier_requests(&self, releases: bool) -> FsResult<MutexGuard<'_, ()>> {
         let is_repeated = !self.is_ready();
         let turn = self.lock_order.lock().await;
         if releases {
@@ -208,7 +210,7 @@ impl Client {
             return;
         };
         for other in clients.iter().filter(|other| other.locker != self.locker) {
-            while !other.is_finished() && other.has_mutation_since(since) {
+            while !other.is_finished() && other.has_unanswered_mutation_before(since) {
                 sleep(RESUME_POLL).await;
             }
         }

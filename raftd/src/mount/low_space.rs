@@ -68,7 +68,7 @@ impl Mounts {
         let mut low_space = self.low_space.lock();
         let was = std::mem::replace(&mut *low_space, found).is_any();
         if was != low_space.is_any() {
-            for client in self.kernels() {
+            for client in self.kernel_clients() {
                 client.push(&RaftdToFused::LowSpace(low_space.is_any()));
             }
         }
@@ -80,7 +80,7 @@ impl Mounts {
         let has_any = sup.is_ok_and(|sup| sup.snapshots.newest.is_some());
         let _order = self.low_space.lock();
         if self.has_snapshots.swap(has_any, Ordering::Relaxed) != has_any {
-            for client in self.kernels() {
+            for client in self.kernel_clients() {
                 client.push(&RaftdToFused::HasSnapshots(has_any));
             }
         }

@@ -284,7 +284,7 @@ impl Mounts {
         applied: watch::Receiver<u64>,
     ) -> Arc<Mounts> {
         // fused may still answer a question of the previous raftd.
-        let first = locks.proposer.first_unique();
+        let first = locks.proposer.first_unique_number();
         Arc::new(Mounts {
             store: locks.store.clone(),
             proposer: locks.proposer.clone(),
@@ -342,7 +342,7 @@ impl Mounts {
     }
 
     /// The clients that serve a kernel, and so have caches.
-    fn kernels(&self) -> Vec<Arc<Client>> {
+    fn kernel_clients(&self) -> Vec<Arc<Client>> {
         let table = self.table.read();
         table.values().filter(|c| !c.is_dfsctl()).cloned().collect()
     }
@@ -410,11 +410,14 @@ impl Mounts {
             finished: watch::Sender::new(false),
             predecessor: Mutex::default(),
             locker: match key {
-                Some(key) => {
-                    self.locks
-                        .register_as(key.0, Some(client_id), lock::lost(client.clone()))
-                }
-                None => self.locks.register(lock::lost(client.clone())),
+                Some(key) => self.locks.register_as(
+                    key.0,
+                    Some(client_id),
+                    lock::lost_lock_callback(client.clone()),
+                ),
+                None => self
+                    .locks
+                    .register(lock::lost_lock_callback(client.clone())),
             },
             id: client_id,
             lock_order: tokio::sync::Mutex::default(),
@@ -475,7 +478,8 @@ impl Mounts {
         self.read_barrier.held_lease().revoke_share(client.id.0);
         client.end_gates();
         let held: Vec<InodeNo> = client.open.lock().drain().map(|(ino, _)| ino).collect();
-        held.into_iter().for_each(|ino| self.closed(ino));
+        held.into_iter()
+            .for_each(|ino| self.release_if_unused_orphan(ino));
         if client.has_pins.load(Ordering::Relaxed) {
             spawn(self.clone().unpin_snapshots(client.id.0..client.id.0 + 1));
         }

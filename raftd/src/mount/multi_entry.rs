@@ -60,7 +60,7 @@ impl Client {
             Remainder::Fallocate(..) => outcome.is_ok(),
             Remainder::Trim(ino) => {
                 outcome.is_ok()
-                    && (self.has_leftover(*ino) || self.mounts.long_queue(*ino).is_some())
+                    && (self.has_leftover(*ino) || self.mounts.file_with_long_queue(*ino).is_some())
             }
         }
     }

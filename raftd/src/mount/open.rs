@@ -106,21 +106,21 @@ impl Client {
             let ino = lookup(&self.mounts.view(), parent, name)?.ino;
             // `false`: this is no open for writing.
             self.wait_present(ino, false, deadline).await?;
-            let was_open = self.opened(ino);
+            let was_open = self.add_handle(ino);
             if !was_open && self.is_forfeited(ino, true) {
                 // Its removal was committed after the caller's barrier.
-                self.forget_open(ino);
+                self.drop_handle(ino);
                 self.mounts.read_barrier.wait(deadline).await?;
                 continue;
             }
             match self.getattr_global(ino) {
                 Ok(attr) if attr.nlink > 0 || was_open => {}
                 Ok(_) | Err(FsError::Stale) => {
-                    self.forget_open(ino);
+                    self.drop_handle(ino);
                     continue;
                 }
                 Err(e) => {
-                    self.forget_open(ino);
+                    self.drop_handle(ino);
                     return Err(e);
                 }
             }
@@ -129,7 +129,7 @@ impl Client {
             let waited = waited.and_then(|()| self.check_age());
             let found = waited.and_then(|()| self.getattr_global(ino));
             if found.is_err() {
-                self.forget_open(ino);
+                self.drop_handle(ino);
             }
             let created = false;
             return found.map(|attr| FsRep::Entry { attr, created });
@@ -168,7 +168,7 @@ impl Client {
             self.share_read_lease();
         }
         // Count the handle before reading the inode, so that it cannot be released in between.
-        let was_open = self.opened(ino);
+        let was_open = self.add_handle(ino);
         let was_linked = inode::getattr(&self.mounts.view(), ino).is_ok_and(|attr| attr.nlink > 0);
         if !was_linked && !was_open {
             // The removal pins the inode for this mount along with its invalidations.
@@ -186,7 +186,7 @@ impl Client {
             Ok(_) => FsError::Stale,
             Err(e) => e,
         };
-        self.forget_open(ino);
+        self.drop_handle(ino);
         self.reply(id, index, Err(error));
     }
 
@@ -220,7 +220,7 @@ impl Client {
 
     /// Registers one more handle on `ino`, which keeps it alive after an unlink.  Returns whether
     /// the inode was already open: an earlier open has succeeded, and a handle remains.
-    pub(super) fn opened(&self, ino: InodeNo) -> bool {
+    pub(super) fn add_handle(&self, ino: InodeNo) -> bool {
         let mut open = self.open.lock();
         let entry = open.entry(ino).or_default();
         entry.count = entry.count.saturating_add(1);
@@ -258,7 +258,7 @@ impl Client {
     }
 
     /// Drops one handle of the global inode `ino`.  After the last, an unlinked inode is released.
-    fn forget_open(&self, ino: InodeNo) {
+    fn drop_handle(&self, ino: InodeNo) {
         let mut open = self.open.lock();
         let Some(entry) = open.get_mut(&ino) else {
             return;
@@ -268,14 +268,14 @@ impl Client {
         if entry.count == 0 {
             open.remove(&ino);
             drop(open);
-            self.mounts.closed(ino);
+            self.mounts.release_if_unused_orphan(ino);
         }
     }
 
     /// Handles fused's Release: drops one handle of the mount-local inode `ino`.
     pub(super) fn release(&self, ino: InodeNo) {
         if let Ok(ino) = self.to_global_ino(ino) {
-            self.forget_open(ino);
+            self.drop_handle(ino);
         }
     }
 }

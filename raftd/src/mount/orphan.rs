@@ -64,7 +64,7 @@ impl Mounts {
     }
 
     /// After a mount's last close of `ino`: releases it if it is an orphan that no mount has open.
-    pub(super) fn closed(&self, ino: InodeNo) {
+    pub(super) fn release_if_unused_orphan(&self, ino: InodeNo) {
         if self.has_open(ino) {
             return;
         }

@@ -39,7 +39,9 @@ impl Mounts {
     pub fn set_prospect(&self, new: Prospect) {
         let is_changed = |old: &mut Prospect| std::mem::replace(old, new) != new;
         if self.prospect.send_if_modified(is_changed) {
-            self.kernels().iter().for_each(|it| it.send_membership());
+            self.kernel_clients()
+                .iter()
+                .for_each(|it| it.send_membership());
         }
     }
 }

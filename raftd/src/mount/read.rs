@@ -167,7 +167,7 @@ impl Client {
             FsOp::BirthTime { ino } => self.query(*ino, inode::birth_time).map(FsRep::BirthTime),
             FsOp::Readlink { ino } => self.query(*ino, inode::readlink).map(FsRep::Target),
             FsOp::Read { .. } | FsOp::LastByte { .. } | FsOp::Checksums { .. } => {
-                match self.contents(&op, None, &mut bulk) {
+                match self.serve_file_data(&op, None, &mut bulk) {
                     Ok(reply) => Ok(reply),
                     Err(cause) => return self.read_later(id, op, cause, deadline),
                 }

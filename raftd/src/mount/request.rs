@@ -88,7 +88,7 @@ impl Client {
     pub(super) fn admit(self: &Arc<Self>, request: Request) {
         match request.op {
             FsOp::Release { ino } => return self.release(ino),
-            FsOp::Accessed { ino } => return self.accessed(ino),
+            FsOp::Accessed { ino } => return self.queue_atime_update(ino),
             _ => {}
         }
         let deadline = Instant::now() + self.conf.timeout;

@@ -98,7 +98,7 @@ impl Client {
     }
 
     /// Whether this is a fused that has not yet finished listing what its mount still relies on.
-    pub(super) fn takes_claims(&self) -> bool {
+    pub(super) fn is_accepting_claims(&self) -> bool {
         self.key.is_some() && !*self.resumption.has_all.borrow()
     }
 
@@ -107,7 +107,7 @@ impl Client {
     /// too many.
     pub(super) fn claim(self: &Arc<Self>, claims: Vec<Claim>) {
         let mut owners = self.resumption.owners.lock();
-        if !self.takes_claims() || owners.len() + self.open.lock().len() > CLAIMS_MAX {
+        if !self.is_accepting_claims() || owners.len() + self.open.lock().len() > CLAIMS_MAX {
             log_warnx!("dispatch_fused: unexpected IMSG_FS_CLAIMS");
             return self.shutdown();
         }
@@ -142,7 +142,7 @@ impl Client {
 
     /// Handles Resume, by which fused says that it has listed all that its mount still relies on.
     pub(super) fn end_claims(&self) {
-        if self.takes_claims() {
+        if self.is_accepting_claims() {
             self.resumption.has_all.send_replace(true);
         }
     }
@@ -172,7 +172,7 @@ impl Client {
         if let Some(((sent, index), key)) = held.zip(self.request_key(request.id)) {
             let find = || self.mounts.proposer.receipt(key, sent);
             let receipt = request.op.is_mutation().then(find);
-            if let Some(outcome) = receipt.and_then(|receipt| self.outcome(receipt)) {
+            if let Some(outcome) = receipt.and_then(|receipt| self.rebuild_outcome(receipt)) {
                 let opens = request.op.describe().pins;
                 // It predates Resumed, so fused must not cache its result.
                 let index = index.saturating_sub(1);
@@ -200,7 +200,8 @@ impl Client {
         self.send_lease();
         self.push(&RaftdToFused::Resumed { index });
         let open: Vec<_> = self.open.lock().keys().take(BACKING_MAX).copied().collect();
-        open.into_iter().for_each(|ino| self.owe_backing(ino));
+        open.into_iter()
+            .for_each(|ino| self.note_missing_descriptor(ino));
         let mut ready = self.ready.clone();
         wait(self.while_attached(ready.wait_for(|is| *is)));
     }
@@ -266,7 +267,7 @@ impl Client {
 
     /// Rebuilds the result of a repeated request from the record of its execution, with the inode's
     /// present attributes.  None if it was not executed.
-    fn outcome(&self, receipt: Receipt) -> Option<Outcome> {
+    fn rebuild_outcome(&self, receipt: Receipt) -> Option<Outcome> {
         // If the inode is gone by now, ESTALE would make the kernel repeat the call.
         let attr = |ino| {
             let found = inode::getattr(&self.mounts.view(), ino).map_err(fs_error);

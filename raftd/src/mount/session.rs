@@ -151,7 +151,7 @@ impl Mounts {
                 self.queue_release(ino);
             }
         }
-        let first_own = self.proposer.first_unique();
+        let first_own = self.proposer.first_unique_number();
         spawn(self.clone().unpin_snapshots(0..first_own));
     }
 }

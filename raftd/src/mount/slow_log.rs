@@ -89,13 +89,13 @@ impl SlowLog {
     }
 
     /// Counts a slow request that has been answered, and queues its line.
-    pub(super) fn finished(&self, request: CtlRequest) {
+    pub(super) fn log_finished(&self, request: CtlRequest) {
         SLOW_REQUESTS.add(1);
         self.add(request, "waited");
     }
 
     /// Queues the line for a slow request that is still waiting.
-    pub(super) fn unfinished(&self, request: CtlRequest) {
+    pub(super) fn log_unfinished(&self, request: CtlRequest) {
         self.add(request, "unfinished, has waited");
     }
 

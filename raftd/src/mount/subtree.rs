@@ -47,7 +47,7 @@ fn is_subtree(conf: &Mount) -> bool {
 }
 
 /// The directory at the configured path.
-fn named(v: &View<'_>, conf: &Mount) -> OpResult<MountRoot> {
+fn configured_directory(v: &View<'_>, conf: &Mount) -> OpResult<MountRoot> {
     let ino = dirent::walk(v, InodeNo::ROOT, conf.subtree.as_os_str().as_bytes())?;
     Ok(MountRoot::of(&inode::getattr(v, ino)?).ok_or(FsError::NotDir)?)
 }
@@ -62,10 +62,10 @@ fn exists(v: &View<'_>, root: MountRoot) -> OpResult<bool> {
 
 /// The directory that the mount `conf` shows: `last`, the one that it has shown so far, as long as
 /// that exists, and otherwise the one at the configured path.
-pub fn shown(v: &View<'_>, conf: &Mount, last: Option<MountRoot>) -> OpResult<MountRoot> {
+pub fn choose_root(v: &View<'_>, conf: &Mount, last: Option<MountRoot>) -> OpResult<MountRoot> {
     match last {
         Some(root) if exists(v, root)? => Ok(root),
-        _ => match named(v, conf) {
+        _ => match configured_directory(v, conf) {
             // fused keeps the mount usable only after this error.
             Err(OpError::Fs(FsError::NotDir)) => Err(FsError::NotFound.into()),
             found => found,
@@ -91,7 +91,7 @@ impl Mounts {
     pub fn knows_root(&self, conf: &Mount) -> bool {
         match self.latest(conf) {
             _ if !is_subtree(conf) => true,
-            Some(client) => !client.takes_claims() || self.last_root(conf).is_some(),
+            Some(client) => !client.is_accepting_claims() || self.last_root(conf).is_some(),
             None => self.live.lock().values().all(Option::is_some),
         }
     }
@@ -116,13 +116,13 @@ impl Mounts {
             return Err(FsError::ReadOnly.into());
         }
         let last = self.last_root(conf);
-        Ok(shown(&self.store.meta().read(), conf, last)?.ino)
+        Ok(choose_root(&self.store.meta().read(), conf, last)?.ino)
     }
 
     /// An alarm and its remedy for each mount that does not show a directory at its configured path,
     /// once `recovered` is set.
     pub fn subtree_alarms(&self) -> Vec<(String, String)> {
-        let mut clients = self.kernels();
+        let mut clients = self.kernel_clients();
         clients.retain(|client| is_subtree(&client.conf) && *self.recovered.borrow());
         clients.iter().filter_map(|c| c.subtree_alarm()).collect()
     }
@@ -134,7 +134,7 @@ impl Client {
     pub(super) fn find_root(&self) -> FsResult<InodeNo> {
         let meta = self.mounts.store.meta();
         let last = *self.last_root.lock();
-        let root = shown(&meta.read(), &self.conf, last).map_err(fs_error)?;
+        let root = choose_root(&meta.read(), &self.conf, last).map_err(fs_error)?;
         self.known.lock().add(root.ino);
         let is_new = self.set_root(root);
         // Check again: a removal before the root was set would have gone unnoticed.
@@ -174,8 +174,8 @@ impl Client {
         let conf = &self.conf;
         let last = *self.last_root.lock();
         let view = self.mounts.store.meta().read();
-        let root = shown(&view, conf, last);
-        let at_path = named(&view, conf);
+        let root = choose_root(&view, conf, last);
+        let at_path = configured_directory(&view, conf);
         drop(view);
         let point = conf.point.to_string_lossy();
         let subtree = conf.subtree.display();

@@ -163,7 +163,7 @@ impl Client {
     }
 
     /// Whether a mutation that arrived at or before `time` is still unanswered.
-    pub(super) fn has_mutation_since(&self, time: Instant) -> bool {
+    pub(super) fn has_unanswered_mutation_before(&self, time: Instant) -> bool {
         let mut found = false;
         let visit = |entry: &mut Entry| found |= entry.is_mutation && entry.since <= time;
         self.unanswered.for_each(visit);
@@ -231,7 +231,7 @@ impl Client {
         let log = &self.mounts.slow_log;
         if log.limit().is_some_and(|limit| entry.exceeds(limit)) {
             let cause = entry.usual.map_or(entry.step, |(usual, _)| usual);
-            log.finished(self.show_request(entry, cause));
+            log.log_finished(self.show_request(entry, cause));
         }
     }
 
@@ -315,7 +315,8 @@ impl Mounts {
                     entry.vote(cause);
                     if !entry.is_logged && entry.exceeds(2 * limit) {
                         entry.is_logged = true;
-                        self.slow_log.unfinished(client.show_request(entry, cause));
+                        self.slow_log
+                            .log_unfinished(client.show_request(entry, cause));
                     }
                 });
             }

@@ -98,8 +98,7 @@ impl Client {
         };
         // These two facts can wait for the metadata, so they are read only if they matter.
         if write.returns() != Returns::WhenApplied {
-            write.long_queue =
-                matches!(op, Op::Write { ino, .. } if self.mounts.long_queue(ino).is_some());
+            write.long_queue = matches!(op, Op::Write { ino, .. } if self.mounts.file_with_long_queue(ino).is_some());
             write.needs_copy =
                 overwrites && !write.long_queue && self.mounts.needs_copy(&op, bulk.len());
         }
@@ -227,7 +226,7 @@ impl Client {
         let has_pending = |ino| self.mounts.has_pending(ino);
         if let Edit::Rename(..) = op.edit() {
             // A file that replaces another must have its data first.
-            let moved = footprint::published(&self.mounts.view(), op);
+            let moved = footprint::newly_named(&self.mounts.view(), op);
             return moved.into_iter().flatten().any(has_pending);
         }
         op.edit().inode().is_some_and(has_pending)
@@ -474,7 +473,7 @@ impl Client {
             Reply::Entry { created: false, .. } if opens => return Err(FsError::Stale),
             Reply::Entry { attr, created } => {
                 if opens {
-                    self.opened(attr.ino);
+                    self.add_handle(attr.ino);
                     self.confirm(attr.ino);
                 }
                 let attr = self.to_local_attr(attr);

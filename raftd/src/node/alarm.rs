@@ -36,7 +36,7 @@ const LOG_CORRUPT: &str = "log: corrupt on disk: check the disk";
 const COUNTERS_MISMATCH: &str = "metadata: usage counters are wrong: waiting for a recount";
 
 /// The remedy that refers to a procedure in dfs-repair(7).
-pub fn see(section: &str) -> String {
+pub fn see_procedure(section: &str) -> String {
     format!("see \"{section}\" in dfs-repair(7)")
 }
 
@@ -51,7 +51,7 @@ pub(super) fn alarm(severity: Severity, kind: &str, text: &str, remedy: &str) ->
 impl Node {
     /// All alarms, the most urgent first.  This reads the metadata, so it may wait for apply.
     pub(super) fn alarms(&self) -> Vec<CtlProblem> {
-        if let Some(alarm) = self.out_of_service() {
+        if let Some(alarm) = self.out_of_service_alarm() {
             return vec![alarm];
         }
         let store = &self.consensus.store;
@@ -59,8 +59,8 @@ impl Node {
         let mut add = |severity, kind, text: Option<&str>, remedy: &str| {
             all.extend(text.map(|text| alarm(severity, kind, text, remedy)));
         };
-        let corruption = &see("Data corruption");
-        let disk_full = &see("Disk full");
+        let corruption = &see_procedure("Data corruption");
+        let disk_full = &see_procedure("Disk full");
 
         let remedy = "free space on the disk, but not in the data directory, or repair it";
         add(Critical, STALLED, store.alarm().as_deref(), remedy);
@@ -87,11 +87,11 @@ impl Node {
         // A rollback lasts only while the peers cannot repair it, and then they may need this node.
         let remedy = &format!(
             "keep its data directory, start all nodes and check the network; {}",
-            see("Restored or cloned nodes")
+            see_procedure("Restored or cloned nodes")
         );
         add(Warning, "rollback", unfit(health::ROLLED_BACK), remedy);
         add(Warning, "slow", unfit(health::SLOW_DISK), "check the disk");
-        let remedy = &see("Diverged replicas");
+        let remedy = &see_procedure("Diverged replicas");
         let is_outvoted = self.consensus.peers.has_diverged();
         let outvoted = is_outvoted.then_some(health::DIVERGED);
         add(Critical, "diverged", outvoted, remedy);
@@ -104,7 +104,12 @@ impl Node {
         let n = store.damage.count();
         let damaged = format!("file data: {n} MB with corrupt blocks: not repaired yet");
         add(Critical, "corrupt", (n > 0).then_some(&damaged), corruption);
-        add(Critical, "diverged", self.divergence().as_deref(), remedy);
+        add(
+            Critical,
+            "diverged",
+            self.divergence_alarm().as_deref(),
+            remedy,
+        );
         let loss = self.mounts.loss_alarm();
         add(Critical, "loss", loss.as_deref(), LOSS_REMEDY);
         let difference = self.differences.alarm();
@@ -132,7 +137,7 @@ impl Node {
     }
 
     /// Names the peers whose state digest differs from this node's, if any.
-    fn divergence(&self) -> Option<String> {
+    fn divergence_alarm(&self) -> Option<String> {
         let nodes = self.consensus.peers.diverged_peers();
         let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
         let nodes = nodes.join(", ");

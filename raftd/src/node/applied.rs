@@ -51,9 +51,9 @@ pub(super) fn apply_callback(
         leases.raise_acked_index(index);
         for change in &entry.changes {
             match change {
-                Change::SessionEvicted { session } => liveness.session_evicted(*session),
+                Change::SessionEvicted { session } => liveness.note_session_evicted(*session),
                 Change::Delegated(_) => leases.exclude_delegated(),
-                Change::DelegationEnded(session) => liveness.delegation_released(*session),
+                Change::DelegationEnded(session) => liveness.note_delegation_released(*session),
                 Change::StoreRetired { node, store } => retire_store(peers, *node, *store),
                 Change::Member { node, member } => record_member(peers, *node, member),
                 Change::KeyReplaced { old, new } => {
@@ -73,7 +73,7 @@ pub(super) fn apply_callback(
         // No caller waits for a replayed entry, and no mount has cached the state before it.
         if let Some(mounts) = mounts.get().filter(|_| index > replayed_upto) {
             let from = mounts.proposer.client_of(&entry);
-            mounts.changed(&entry, from);
+            mounts.handle_changes(&entry, from);
             hooks.applied(&entry.changes, from.is_some());
             mounts.proposer.applied(&entry);
             // A grant must follow the replies to the previous holder's writes in the same entry.

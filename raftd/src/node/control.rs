@@ -149,7 +149,7 @@ impl Control {
             Some(CtlReq::Verify) => self.serve_verify(client).await,
             Some(req @ CtlReq::Audit(_)) => self.serve_audit(client, req).await,
             Some(CtlReq::Restart) => self.forward_restart(client).await,
-            Some(req) => self.serve_restart(client, req).await,
+            Some(req) => self.serve_init_join_or_recover(client, req).await,
             None => Ok(()),
         }
     }
@@ -466,7 +466,7 @@ impl Control {
     }
 
     /// Serves init, join and recover, which change the data directory and then restart raftd.
-    async fn serve_restart(&self, mut client: CtlClient, req: CtlReq) -> Served {
+    async fn serve_init_join_or_recover(&self, mut client: CtlClient, req: CtlReq) -> Served {
         let entry = self.begin(&client, &req);
         let Ok(permit) = self.restarting.try_acquire() else {
             let busy = CtlRep::Result(CtlResult::Busy);

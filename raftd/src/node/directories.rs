@@ -96,8 +96,8 @@ fn full_quotas(meta: &Meta, mounts: &[Mount]) -> MetaResult<Vec<CtlProblem>> {
     for ((_, left, option), dir) in full.iter().take(NAMED_MAX) {
         // A removed directory that is still open has no path.
         if let Some(path) = path::of_directory(meta, *dir) {
-            let text = format!("quota on {}: {left}", shown(&path));
-            let operand = operand(mounts, &path);
+            let text = format!("quota on {}: {left}", display_path(&path));
+            let operand = dfsctl_operand(mounts, &path);
             let remedy = format!("delete files there, or run dfsctl quota {option} {operand}");
             problems.push(CtlProblem::new(Warning, QUOTA, text, remedy));
         }
@@ -122,7 +122,7 @@ fn abandoned_imports(meta: &Meta, mounts: &[Mount], is_root: bool) -> MetaResult
             return Some(CtlProblem::new(Warning, IMPORT, text, ASK_ROOT));
         }
         let path = path::of_directory(meta, dir)?;
-        let text = format!("import: interrupted, and has left {}", shown(&path));
+        let text = format!("import: interrupted, and has left {}", display_path(&path));
         let remedy = match through_mount(mounts, &path) {
             Some(word) => format!("repeat the import, or run rm -r {word}"),
             None => "repeat the import, or remove that directory through a mount".into(),
@@ -151,7 +151,10 @@ fn unfinished_restores(
         let name = snapshot.name;
         let release = format!("or use dfsctl snapshot release {name}");
         let (command, remedy) = if name.starts_with("before-import-") {
-            let undo = format!("dfsctl snapshot restore {name} {}", operand(mounts, &to.0));
+            let undo = format!(
+                "dfsctl snapshot restore {name} {}",
+                dfsctl_operand(mounts, &to.0)
+            );
             (
                 "import or restore",
                 format!("repeat a restore, {release}; to undo an import, run {undo}"),
@@ -160,7 +163,7 @@ fn unfinished_restores(
             ("restore", format!("repeat or undo it, {release}"))
         };
         let (to, remedy) = if is_root {
-            (shown(&to.0), remedy.as_str())
+            (display_path(&to.0), remedy.as_str())
         } else {
             ("a path".to_string(), ASK_ROOT)
         };
@@ -171,13 +174,13 @@ fn unfinished_restores(
 }
 
 /// `path` as text for a problem, shortened if it is long.
-pub(super) fn shown(path: &[u8]) -> String {
+pub(super) fn display_path(path: &[u8]) -> String {
     shorten(&String::from_utf8_lossy(path), PATH_MAX)
 }
 
 /// `path`, quoted as one word for sh(1), for a command in a remedy.  None if dfsctl health would
 /// not print that unchanged.
-fn word(path: &Path) -> Option<String> {
+fn quoted_path(path: &Path) -> Option<String> {
     let word = shell_word(path.to_str()?);
     (word.len() <= PATH_MAX && !word.contains('|') && escape(&word) == word).then_some(word)
 }
@@ -189,15 +192,18 @@ fn through_mount(mounts: &[Mount], path: &[u8]) -> Option<String> {
     let mut writable = mounts
         .iter()
         .filter(|m| !m.read_only && m.snapshots.is_none());
-    writable.find_map(|mount| word(&mount.point.join(path.strip_prefix(&mount.subtree).ok()?)))
+    writable
+        .find_map(|mount| quoted_path(&mount.point.join(path.strip_prefix(&mount.subtree).ok()?)))
 }
 
 /// The argument, quoted for sh(1), that names `path` of the replicated file system to dfsctl.
 /// dfsctl strips a leading mount point, so a path that begins like one is given through a mount.
-fn operand(mounts: &[Mount], path: &[u8]) -> String {
+fn dfsctl_operand(mounts: &[Mount], path: &[u8]) -> String {
     let plain = std::str::from_utf8(path).ok().map(Path::new);
     let plain = plain.filter(|path| !mounts.iter().any(|mount| path.starts_with(&mount.point)));
-    let found = plain.and_then(word).or_else(|| through_mount(mounts, path));
+    let found = plain
+        .and_then(quoted_path)
+        .or_else(|| through_mount(mounts, path));
     found.unwrap_or_else(|| "with that path".into())
 }
 
@@ -207,9 +213,9 @@ mod tests {
 
     #[test]
     fn a_command_has_the_exact_path_or_none() {
-        assert_eq!(operand(&[], b"/a $(b)"), "'/a $(b)'");
+        assert_eq!(dfsctl_operand(&[], b"/a $(b)"), "'/a $(b)'");
         for path in [&b"/a\nb"[..], b"/a|b", b"/\xff", &[b'a'; PATH_MAX + 1]] {
-            assert_eq!(operand(&[], path), "with that path");
+            assert_eq!(dfsctl_operand(&[], path), "with that path");
         }
     }
 }

@@ -14,7 +14,7 @@
 
 //! Judges the free space of this node's disk, of the file system and of quotas, for dfsctl health.
 
-use super::alarm::see;
+use super::alarm::see_procedure;
 use super::Node;
 use crate::env::file::Disk;
 use crate::env::tuning::scaled;
@@ -61,13 +61,13 @@ fn refuses_writes(free: u64, limit: u64) -> bool {
 }
 
 /// The option of dfsctl quota that raises a limit on bytes so that at least half of it is free.
-fn more_bytes(limit: u64, used: u64) -> String {
+fn option_to_raise_bytes(limit: u64, used: u64) -> String {
     // Twice the size, in megabytes.
     format!("-b {}M", limit.max(used).div_ceil(1 << 19))
 }
 
 /// The option of dfsctl quota that raises a limit on inodes so that at least half of it is free.
-fn more_inodes(limit: u64, used: u64) -> String {
+fn option_to_raise_inodes(limit: u64, used: u64) -> String {
     format!("-i {}", limit.max(used).saturating_mul(2))
 }
 
@@ -80,13 +80,13 @@ pub fn quota_shortages(quota: &quota::Quota) -> Vec<(u64, String, String)> {
     let free = bytes.saturating_sub(used);
     if bytes != 0 && (severity(free, bytes).is_some() || refuses_writes(free, bytes)) {
         let left = free_bytes(free, bytes);
-        let option = more_bytes(bytes, used);
+        let option = option_to_raise_bytes(bytes, used);
         found.push((percent(free, bytes), left, option));
     }
     let free = inodes.saturating_sub(quota.used_inodes);
     if inodes != 0 && severity(free, inodes).is_some() {
         let left = format!("{free} of {inodes} inodes free");
-        let option = more_inodes(inodes, quota.used_inodes);
+        let option = option_to_raise_inodes(inodes, quota.used_inodes);
         found.push((percent(free, inodes), left, option));
     }
     found
@@ -111,7 +111,7 @@ pub fn inode_problem(disk: Disk) -> Option<CtlProblem> {
     let text = format!("disk: {free} of {} inodes free", disk.inodes);
     let remedy = format!(
         "free inodes on the disk, but not in the data directory, or add more; {}",
-        see("Disk full")
+        see_procedure("Disk full")
     );
     Some(CtlProblem::new(severity, "disk", text, remedy))
 }
@@ -126,7 +126,7 @@ pub fn disk_problem(disk: CtlDisk) -> Option<CtlProblem> {
     let text = format!("disk: {}", free_bytes(disk.bytes_free, disk.bytes));
     let remedy = format!(
         "free space on the disk, but not in the data directory, or enlarge it; {}",
-        see("Disk full")
+        see_procedure("Disk full")
     );
     Some(CtlProblem::new(severity, "disk", text, remedy))
 }
@@ -151,7 +151,10 @@ pub fn file_system_problems(v: &View<'_>) -> MetaResult<Vec<CtlProblem>> {
             Some(_) => "delete files and drop snapshots",
             None => "delete files",
         };
-        let remedy = format!("enlarge that disk, or {free}; {}", see("Disk full"));
+        let remedy = format!(
+            "enlarge that disk, or {free}; {}",
+            see_procedure("Disk full")
+        );
         CtlProblem {
             node: nodes.into_iter().find(|node| reported(*node) == limit),
             ..CtlProblem::new(severity, "space", text, remedy)
@@ -164,13 +167,13 @@ pub fn file_system_problems(v: &View<'_>) -> MetaResult<Vec<CtlProblem>> {
             let used = sup.charged_blocks().saturating_mul(BLOCK);
             let is_quota = is_quota(sup.limit.bytes, used, fs.bytes_available);
             let left = free_bytes(fs.bytes_available, fs.bytes);
-            let option = more_bytes(sup.limit.bytes, used);
+            let option = option_to_raise_bytes(sup.limit.bytes, used);
             problem(severity, left, is_quota, option, |c| c.bytes)
         });
     let inodes = severity(fs.inodes_available, fs.inodes).map(|severity| {
         let is_quota = is_quota(sup.limit.inodes, sup.used_inodes, fs.inodes_available);
         let left = format!("{} of {} inodes free", fs.inodes_available, fs.inodes);
-        let option = more_inodes(sup.limit.inodes, sup.used_inodes);
+        let option = option_to_raise_inodes(sup.limit.inodes, sup.used_inodes);
         problem(severity, left, is_quota, option, |c| c.inodes)
     });
     Ok(bytes.into_iter().chain(inodes).collect())

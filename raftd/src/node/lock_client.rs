@@ -126,7 +126,7 @@ impl LockClient<'_> {
         };
         match ended.await.or(Err(FsError::Io))? {
             (_, Ok(fence)) => {
-                mounts.show_grant(fence).await;
+                mounts.wait_until_writes_visible(fence).await;
                 Ok(CtlRep::Locked(LockRep::Granted { fence, ino }))
             }
             // Otherwise this is dfsctl cancel: a log entry that came while the lease was valid.

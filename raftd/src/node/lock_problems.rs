@@ -18,7 +18,7 @@
 //! Every node knows the locks, so only the node that is asked looks for these.  No file name then
 //! passes through a peer, which might not know that it is private.
 
-use super::directories::shown;
+use super::directories::display_path;
 use super::report::REPORT_TIMEOUT;
 use super::Node;
 use crate::env::clock::Instant;
@@ -83,7 +83,7 @@ impl Node {
             let inodes = blockers.iter().map(|blocker| blocker.ino).collect();
             let paths = self.paths.find(self.consensus.store.clone(), inodes).await;
             for blocker in &mut blockers {
-                blocker.path = paths.get(&blocker.ino).map(|path| shown(path));
+                blocker.path = paths.get(&blocker.ino).map(|path| display_path(path));
             }
         }
         blockers

@@ -29,7 +29,7 @@ const HAS_LEFT: &str = "has left the cluster: stop dfsd and move the data direct
 impl Node {
     /// The alarm if this node's state is not in use: it is in no cluster, has left, was removed, or
     /// is in a resync.  No other alarm matters then.
-    pub(super) fn out_of_service(&self) -> Option<CtlProblem> {
+    pub(super) fn out_of_service_alarm(&self) -> Option<CtlProblem> {
         let store = &self.consensus.store;
         let (text, remedy) = if self.consensus.id() == NO_NODE_ID {
             (NO_CLUSTER, "use dfsctl init or dfsctl join")

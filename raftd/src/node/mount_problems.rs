@@ -38,7 +38,13 @@ pub(super) fn of(point: &str, stats: &MountStats) -> Vec<CtlProblem> {
             "start all other nodes, stop the programs that write to local disks, \
              then run sync and reboot -q",
         ),
-        None => return stats.fenced.iter().map(|it| fenced(point, it)).collect(),
+        None => {
+            return stats
+                .fenced
+                .iter()
+                .map(|it| fenced_process_problem(point, it))
+                .collect()
+        }
     };
     let text = format!("mount {point}: {text}");
     vec![CtlProblem::new(Critical, "mount", text, remedy)]
@@ -46,7 +52,7 @@ pub(super) fn of(point: &str, stats: &MountStats) -> Vec<CtlProblem> {
 
 /// The problem of a node that has lost a lock to a rival, and refuses changes until the earlier
 /// ones of its mounts have ended.
-pub(super) fn fenced_node() -> CtlProblem {
+pub(super) fn fenced_node_problem() -> CtlProblem {
     let text =
         "fenced: a lock was lost, so all changes are refused until the earlier ones have ended";
     let remedy = "wait; if it persists, correct the other problems of that node";
@@ -56,7 +62,7 @@ pub(super) fn fenced_node() -> CtlProblem {
 /// The problem of a process that is fenced because it has lost its lock; `pid` is 0 if it is
 /// unknown or has exited.  The file is named by its inode, because a peer may show this to any
 /// user.
-fn fenced(point: &str, &FencedHolder { pid, ino }: &FencedHolder) -> CtlProblem {
+fn fenced_process_problem(point: &str, &FencedHolder { pid, ino }: &FencedHolder) -> CtlProblem {
     if pid == 0 {
         let text = format!("mount {point}: fenced: a descriptor has lost its lock on inode {ino}");
         let find = format!("find {} -inum {ino} -exec fuser {{}} +", shell_word(point));

@@ -87,7 +87,7 @@ impl PathQuery {
             let _guard = guard;
             // The previous scan may have found them meanwhile.
             files.retain(|ino| !self.add_cached(*ino));
-            self.add(paced(self.store.meta()).everywhere(&files));
+            self.add(paced_search(self.store.meta()).everywhere(&files));
         });
         let _ = second.await;
     }
@@ -102,7 +102,7 @@ impl PathQuery {
         let is_linked = |ino: &InodeNo| attr(ino).is_some_and(|it| it.nlink > 0);
         let dirs: Vec<InodeNo> = inodes.iter().copied().filter(is_dir).collect();
         inodes.retain(|ino| is_linked(ino) && !self.add_cached(*ino));
-        let mut search = paced(meta);
+        let mut search = paced_search(meta);
         for dir in &dirs {
             if inodes.remove(dir) {
                 self.add(Paths::from_iter(search.path(*dir).map(|path| (*dir, path))));
@@ -140,7 +140,7 @@ impl PathQuery {
 }
 
 /// A path search that sleeps after every `SLICE` of work, so that it does not starve apply.
-fn paced(meta: &Meta) -> Search<'_, impl FnMut()> {
+fn paced_search(meta: &Meta) -> Search<'_, impl FnMut()> {
     let mut began = Instant::now();
     Search::new(meta, move || {
         let worked = began.elapsed();

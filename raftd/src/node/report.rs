@@ -23,7 +23,7 @@
 //! - Together with the write probe, the fused of each mount is asked for an answer, and the peers
 //!   test this node's address.
 
-use super::alarm::{see, STALLED};
+use super::alarm::{see_procedure, STALLED};
 use super::{free_space, mount_problems, Node};
 use crate::cluster::own_address;
 use crate::env::clock::{timeout_at, Instant};
@@ -155,13 +155,13 @@ impl Node {
     /// `alarms` if dfsctl status is to show it.
     fn inspect(&self) -> Inspection {
         let mut problems = self.alarms();
-        problems.extend(self.lost_mounts());
-        problems.extend(self.lost_lookups());
+        problems.extend(self.lost_mount_problems());
+        problems.extend(self.lost_lookup_problems());
         problems.extend(self.hook_problems());
         // Shown in the status, but not among `alarms`: it lasts, and must not run their hooks.
         problems.extend(drive::problem().map(|text| CtlProblem {
             is_alarm: true,
-            ..CtlProblem::new(Notice, "flush", text, see("Power failure"))
+            ..CtlProblem::new(Notice, "flush", text, see_procedure("Power failure"))
         }));
         let disk = self.consensus.store.data().disk();
         problems.extend(disk.iter().copied().filter_map(free_space::inode_problem));
@@ -178,7 +178,7 @@ impl Node {
         let mut snapshots = None;
         if self.is_in_service() {
             if self.mounts.refuses_changes() {
-                problems.push(mount_problems::fenced_node());
+                problems.push(mount_problems::fenced_node_problem());
             }
             file_system = self.overdue_schedules();
             let meta = self.consensus.store.meta().read();
@@ -214,7 +214,7 @@ impl Node {
     }
 
     /// A problem for each mount whose lookup process the parent has reported as lost.
-    fn lost_lookups(&self) -> Vec<CtlProblem> {
+    fn lost_lookup_problems(&self) -> Vec<CtlProblem> {
         let conf = self.conf();
         let lost = self.checks.lost_lookups.lock().clone();
         let mounts = lost.into_iter().filter_map(|id| conf.mount(id));
@@ -227,7 +227,7 @@ impl Node {
     }
 
     /// A problem for each mount that the parent has reported as no longer attached.
-    fn lost_mounts(&self) -> Vec<CtlProblem> {
+    fn lost_mount_problems(&self) -> Vec<CtlProblem> {
         let conf = self.conf();
         let lost = self.checks.lost_mounts.lock().clone();
         let mounts = lost.into_iter().filter_map(|id| conf.mount(id));

@@ -129,7 +129,7 @@ impl Node {
         let matched = match &view {
             _ if is_self => Some(last),
             _ if !is_member => None,
-            Some(view) => Some(matched(m, id, view.last_index)),
+            Some(view) => Some(matched_index(m, id, view.last_index)),
             None => None,
         };
         let round_trip = view.as_ref().and_then(|view| view.round_trip);
@@ -350,7 +350,7 @@ fn role(state: ServerState) -> Role {
 }
 
 /// The last index that the leader knows to be in a peer's log, or else the `reported` one.
-fn matched(m: &RaftMetrics<TypeConfig>, id: NodeId, reported: u64) -> u64 {
+fn matched_index(m: &RaftMetrics<TypeConfig>, id: NodeId, reported: u64) -> u64 {
     match m.replication.as_ref().and_then(|all| all.get(&id)) {
         Some(matched) => matched.map_or(0, |id| id.index),
         None => reported,

@@ -14,7 +14,7 @@
 
 //! Asks all members for their reports, and judges the cluster by them: dfsctl health.
 
-use super::alarm::{see, NOT_MEMBER, RESYNC, STALLED};
+use super::alarm::{see_procedure, NOT_MEMBER, RESYNC, STALLED};
 use super::report::{self, Inspection, NO_QUORUM, NO_WRITE, REPORT_TIMEOUT};
 use super::Node;
 use crate::peer::wire::PeerMsg;
@@ -74,7 +74,7 @@ impl Node {
         problems.extend(directories);
         problems.extend(locks);
         let config = self.consensus.metrics().membership_config;
-        problems.extend(judge(
+        problems.extend(find_problems(
             self.consensus.id(),
             &members,
             config.get_joint_config(),
@@ -92,7 +92,9 @@ impl Node {
         let (members, _) = self.survey(false).await;
         let problems = members.iter().flat_map(|m| &m.report.problems);
         let alarms = problems.filter(|p| p.is_alarm).cloned();
-        let alarms = alarms.chain(mixed_locks(&members)).map(CtlRep::Problem);
+        let alarms = alarms
+            .chain(mixed_locks_notice(&members))
+            .map(CtlRep::Problem);
         members.iter().map(Member::record).chain(alarms).collect()
     }
 
@@ -152,7 +154,7 @@ impl Node {
 
 /// The problems of the members and of their cluster, as node `me` sees them.  `voters` has two sets
 /// during a membership change, and none while `me` is joining.
-fn judge(me: NodeId, members: &[Member], voters: &[BTreeSet<NodeId>]) -> Vec<CtlProblem> {
+fn find_problems(me: NodeId, members: &[Member], voters: &[BTreeSet<NodeId>]) -> Vec<CtlProblem> {
     let mut problems = Vec::new();
     for member in members {
         let if_lost = member.if_lost.as_ref();
@@ -168,15 +170,20 @@ fn judge(me: NodeId, members: &[Member], voters: &[BTreeSet<NodeId>]) -> Vec<Ctl
     if problems.iter().any(is_own) {
         return problems;
     }
-    problems.extend(broken_links(members));
-    if let Some(no_quorum) = voters.iter().find_map(|set| no_quorum(members, set)) {
+    problems.extend(broken_link_problems(members));
+    if let Some(no_quorum) = voters
+        .iter()
+        .find_map(|set| no_quorum_problem(members, set))
+    {
         // It is the cause of these.
         problems.retain(|p| p.kind != NO_QUORUM && p.kind != NO_WRITE);
         problems.push(no_quorum.of(me));
     } else if !voters.is_empty() {
-        let spare = voters.iter().filter_map(|set| no_spare_voter(members, set));
+        let spare = voters
+            .iter()
+            .filter_map(|set| no_spare_voter_problem(members, set));
         problems.extend(spare.max_by_key(|p| p.severity));
-        problems.extend(no_spare_copy(members, voters));
+        problems.extend(no_spare_copy_problem(members, voters));
     }
     problems
 }
@@ -196,7 +203,7 @@ fn can_spare(members: &[Member], voters: &[BTreeSet<NodeId>], node: NodeId) -> b
 }
 
 /// A problem for each member that cannot reach a peer, although that peer answers this node.
-fn broken_links(members: &[Member]) -> Vec<CtlProblem> {
+fn broken_link_problems(members: &[Member]) -> Vec<CtlProblem> {
     let answering = ids(members, |m| m.has_reported);
     let mut problems = Vec::new();
     for member in members {
@@ -215,7 +222,7 @@ fn broken_links(members: &[Member]) -> Vec<CtlProblem> {
 }
 
 /// The notice that a lock on one mount does not exclude a cluster-wide one on another.
-fn mixed_locks(members: &[Member]) -> Option<CtlProblem> {
+fn mixed_locks_notice(members: &[Member]) -> Option<CtlProblem> {
     let scopes = [report::LOCAL_LOCKS, report::CLUSTER_LOCKS];
     let [local, wide] = scopes.map(|kind| list(&ids(members, |m| m.report.has(kind))));
     let text = format!("mixed locks: local on node {local}; cluster-wide on node {wide}");
@@ -230,7 +237,7 @@ fn majority(voters: &BTreeSet<NodeId>) -> usize {
 }
 
 /// The problem if fewer than a majority of `voters` have answered this node.
-fn no_quorum(members: &[Member], voters: &BTreeSet<NodeId>) -> Option<CtlProblem> {
+fn no_quorum_problem(members: &[Member], voters: &BTreeSet<NodeId>) -> Option<CtlProblem> {
     let up = &ids(members, |m| m.has_reported) & voters;
     (up.len() < majority(voters)).then(|| {
         let text = format!("no quorum: reaches {} of {} voters", up.len(), voters.len());
@@ -239,7 +246,7 @@ fn no_quorum(members: &[Member], voters: &BTreeSet<NodeId>) -> Option<CtlProblem
              only if they are lost for good, {}",
             list(&(voters - &up)),
             "see \"Changing an address\" in dfs-guide(7)",
-            see("Loss of quorum")
+            see_procedure("Loss of quorum")
         );
         CtlProblem::new(Critical, NO_QUORUM, text, remedy)
     })
@@ -247,7 +254,7 @@ fn no_quorum(members: &[Member], voters: &BTreeSet<NodeId>) -> Option<CtlProblem
 
 /// The problem if the failure of one more voter would lose the quorum.  A single voter is taken to
 /// be deliberate.
-fn no_spare_voter(members: &[Member], voters: &BTreeSet<NodeId>) -> Option<CtlProblem> {
+fn no_spare_voter_problem(members: &[Member], voters: &BTreeSet<NodeId>) -> Option<CtlProblem> {
     let working = &ids(members, Member::is_working) & voters;
     let count = working.len();
     let all = voters.len();
@@ -275,7 +282,7 @@ fn no_spare_voter(members: &[Member], voters: &BTreeSet<NodeId>) -> Option<CtlPr
 }
 
 /// The problem if only one working node has the file data.
-fn no_spare_copy(members: &[Member], voters: &[BTreeSet<NodeId>]) -> Option<CtlProblem> {
+fn no_spare_copy_problem(members: &[Member], voters: &[BTreeSet<NodeId>]) -> Option<CtlProblem> {
     let is_voter = |m: &Member| voters.iter().any(|set| set.contains(&m.id));
     // A node that is still joining has never been a copy.
     let is_joining = |m: &Member| !is_voter(m) && m.report.has(RESYNC);
@@ -290,7 +297,7 @@ fn no_spare_copy(members: &[Member], voters: &[BTreeSet<NodeId>]) -> Option<CtlP
             "start node {}: it has the only current copy; \
              only if that is lost for good, stop any witness and {}",
             list(&down),
-            see("Loss of quorum")
+            see_procedure("Loss of quorum")
         );
         (Critical, remedy)
     } else if working != all {
@@ -298,7 +305,7 @@ fn no_spare_copy(members: &[Member], voters: &[BTreeSet<NodeId>]) -> Option<CtlP
     } else if members.iter().any(|m| m.is_witness) {
         (Warning, format!("join another machine: {TOKEN}"))
     } else {
-        // A cluster of one node, which `no_spare_voter` reports.
+        // A cluster of one node, which `no_spare_voter_problem` reports.
         return None;
     };
     let text = match working.first() {
@@ -347,7 +354,7 @@ mod tests {
                 if_lost: word.ends_with('-').then(|| "give up".into()),
             });
         }
-        judge(NodeId(1), &members, &[voters])
+        find_problems(NodeId(1), &members, &[voters])
     }
 
     fn verdict(nodes: &str) -> String {

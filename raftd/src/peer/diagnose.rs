@@ -132,9 +132,12 @@ impl Peers {
                 let (remedy, if_lost) = self.remedies(id, &addr, &refusal);
                 diagnosis("refused", format!("refused: {refusal}"), remedy, if_lost)
             }
-            (None, Err(e)) if e.kind() == io::ErrorKind::InvalidData => {
-                diagnosis("refused", format!("refused: {e}"), stranger(&addr), None)
-            }
+            (None, Err(e)) if e.kind() == io::ErrorKind::InvalidData => diagnosis(
+                "refused",
+                format!("refused: {e}"),
+                wrong_node_remedy(&addr),
+                None,
+            ),
             (None, state) => {
                 let cause = state.map_or_else(|e| reason(&e), |()| "no answer".into());
                 let text = format!("down: {addr}: {cause}");
@@ -171,7 +174,7 @@ impl Peers {
                 if_lost = Some(correct.into());
                 "compare the cluster name in dfsd.conf on both nodes".into()
             }
-            Refusal::OtherNode { .. } => stranger(addr),
+            Refusal::OtherNode { .. } => wrong_node_remedy(addr),
             Refusal::Secret => {
                 "copy dfsd.key from a working node to the new one, and run dfsctl restart there"
                     .into()
@@ -186,14 +189,14 @@ impl Peers {
                 self.me.node
             ),
             Refusal::PeerStoreChanged | Refusal::KeyChanged | Refusal::KeyReplaced => {
-                if_lost = Some(self.replacement(id));
+                if_lost = Some(self.replacement_advice(id));
                 "check that its data disk is mounted".into()
             }
             Refusal::PeerClone => format!("on the copy, {EMPTY}"),
             Refusal::LostState => "wait; that needs a quorum of the other nodes".into(),
             Refusal::Retired => "stop it, move its data directory away and start it again".into(),
             Refusal::ClusterName | Refusal::Closed | Refusal::Silent => {
-                if_lost = Some(self.replacement(id));
+                if_lost = Some(self.replacement_advice(id));
                 "run dfsctl health on it".into()
             }
         };
@@ -201,7 +204,7 @@ impl Peers {
     }
 
     /// The advice on how the machine of member `id` can return with an empty data directory.
-    fn replacement(&self, id: NodeId) -> String {
+    fn replacement_advice(&self, id: NodeId) -> String {
         if self.is_configured(id) {
             format!("if its data is lost, run dfsctl replace {id} on another node")
         } else {
@@ -211,6 +214,6 @@ impl Peers {
 }
 
 /// The remedy if something other than the member answers at its address.
-fn stranger(addr: &str) -> String {
+fn wrong_node_remedy(addr: &str) -> String {
     format!("check what listens on {addr}")
 }

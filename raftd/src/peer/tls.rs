@@ -111,7 +111,7 @@ impl Tls {
         let name = ServerName::from(std::net::IpAddr::from(Ipv4Addr::UNSPECIFIED));
         let stream = BufReader::with_capacity(READ_MAX, stream);
         let stream = self.connector.connect(name, stream).await;
-        let stream = stream.map_err(hung_up)?;
+        let stream = stream.map_err(eof_as_reset)?;
         let (_, tls) = stream.get_ref();
         let binding = tls.export_keying_material([0; 32], LABEL, None);
         session(stream.into(), binding)
@@ -128,7 +128,7 @@ impl Tls {
 }
 
 /// Reports an EOF in the TLS handshake as a reset: a restarting peer closes unserved connections.
-fn hung_up(e: io::Error) -> io::Error {
+fn eof_as_reset(e: io::Error) -> io::Error {
     match e.kind() {
         io::ErrorKind::UnexpectedEof => io::ErrorKind::ConnectionReset.into(),
         _ => e,

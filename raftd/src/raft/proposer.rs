@@ -150,7 +150,7 @@ pub struct Proposer {
 }
 
 /// Converts bytes to the unit of the semaphores, rounding up.
-fn kib(bytes: usize) -> u32 {
+fn to_kib(bytes: usize) -> u32 {
     bytes.div_ceil(1024) as u32
 }
 
@@ -186,7 +186,7 @@ impl Proposer {
 
     /// The first of 2^32 numbers that no other run of raftd on this node uses, from which callers
     /// allocate IDs.
-    pub fn first_unique(&self) -> u64 {
+    pub fn first_unique_number(&self) -> u64 {
         self.nonce << 32
     }
 
@@ -203,7 +203,7 @@ impl Proposer {
             1..=SMALL => (
                 self.small_bytes
                     .clone()
-                    .acquire_many_owned(kib(bytes))
+                    .acquire_many_owned(to_kib(bytes))
                     .await
                     .ok(),
                 None,
@@ -229,7 +229,7 @@ impl Proposer {
                 Some(
                     self.small_bytes
                         .clone()
-                        .try_acquire_many_owned(kib(bytes))
+                        .try_acquire_many_owned(to_kib(bytes))
                         .ok()?,
                 ),
                 None,

@@ -284,7 +284,7 @@ impl<'a> DataTransfer<'a> {
             self.is_source_replaying = is_replaying;
             let started = Instant::now();
             block_in_place(|| self.store_blocks(&requested, &blocks))?;
-            if self.is_busy() {
+            if self.update_busy() {
                 sleep(PAUSE * started.elapsed().as_millis() as u32).await;
             }
             if self.consensus.peers.compaction_index() > self.meta_index {
@@ -305,7 +305,7 @@ impl<'a> DataTransfer<'a> {
     }
 
     /// Whether the cluster is writing, so that the transfer must leave disks and links to it.
-    fn is_busy(&mut self) -> bool {
+    fn update_busy(&mut self) -> bool {
         let (before, since) = self.last_sample;
         if since.elapsed() > LOAD_INTERVAL {
             let last = self.consensus.peers.max_last_index();

@@ -129,12 +129,12 @@ impl Liveness {
     }
 
     /// Records that the end of the session's delegation is applied, so its node may renew again.
-    pub fn delegation_released(&self, session: SessionId) {
+    pub fn note_delegation_released(&self, session: SessionId) {
         self.table.lock().revoking.remove(&session);
     }
 
     /// Records that the eviction of the session is applied, so its node may renew again.
-    pub fn session_evicted(&self, session: SessionId) {
+    pub fn note_session_evicted(&self, session: SessionId) {
         self.table.lock().evicting.remove(&session);
     }
 }
@@ -169,7 +169,7 @@ impl Renewals {
     /// Whether to propose now to release the session's locks: its node has been silent, after
     /// `since`, for its lease plus a margin.  The decision is recorded and final, and is proposed
     /// again until it is applied.
-    fn expires_locks(
+    fn decide_lock_expiry(
         &mut self,
         id: SessionId,
         session: &SessionRecord,
@@ -225,7 +225,7 @@ impl Renewals {
     /// Whether to propose now to revoke the delegation of `node`: it has been silent, counted from
     /// `since` at the earliest, for WANTED_MAX if another node waits, or else for UNWANTED_MAX.
     /// The decision is recorded and final, and is proposed again until it is applied.
-    fn revokes(
+    fn decide_revocation(
         &mut self,
         delegation: &Delegation,
         node: NodeId,
@@ -247,7 +247,13 @@ impl Renewals {
 
     /// Whether to propose now to evict the session of a presumed-dead node.  The decision is
     /// recorded, is final even if the node responds, and is proposed again until it is applied.
-    fn evicts(&mut self, session: SessionId, node: NodeId, is_dead: bool, now: Duration) -> bool {
+    fn decide_eviction(
+        &mut self,
+        session: SessionId,
+        node: NodeId,
+        is_dead: bool,
+        now: Duration,
+    ) -> bool {
         let evicts = match self.evicting.get(&session) {
             Some((_, at)) => now.saturating_sub(*at) > EXPIRE_AGAIN,
             None => is_dead,
@@ -346,7 +352,7 @@ fn expired_locks(
     table
         .expiring
         .retain(|id, _| holders.iter().any(|(session, ..)| session == id));
-    holders.retain(|(id, record, _)| table.expires_locks(*id, record, since, now));
+    holders.retain(|(id, record, _)| table.decide_lock_expiry(*id, record, since, now));
     holders
         .iter()
         .map(|(id, record, _)| (record.node, *id))
@@ -380,8 +386,9 @@ fn expired_delegations(
     };
     let exists = |id: &SessionId| delegations.iter().any(|(_, d)| d.session == *id);
     table.revoking.retain(|id, _| exists(id));
-    delegations
-        .retain(|(node, delegation)| *node != me && table.revokes(delegation, *node, since, now()));
+    delegations.retain(|(node, delegation)| {
+        *node != me && table.decide_revocation(delegation, *node, since, now())
+    });
     let sessions = delegations.iter().map(|(node, d)| (*node, d.session));
     sessions.collect()
 }
@@ -441,7 +448,7 @@ fn dead_sessions(
                 is_presumed_dead(&view, has_log(node), dead_after)
                     && (view.up || contact < grace_cutoff)
             });
-        if table.evicts(session, node, is_dead, now) {
+        if table.decide_eviction(session, node, is_dead, now) {
             dead.push((node, session));
         }
     }
@@ -493,14 +500,14 @@ mod tests {
         let [short, long, ever] = sessions.map(|(node, lease)| session(NodeId(node), lease));
         let mut table = Renewals::default();
         let since = table.begin_check(1, Duration::ZERO);
-        assert!(!table.expires_locks(SessionId(2), &short, since, 6 * S));
-        assert!(table.expires_locks(SessionId(2), &short, since, 7 * S));
+        assert!(!table.decide_lock_expiry(SessionId(2), &short, since, 6 * S));
+        assert!(table.decide_lock_expiry(SessionId(2), &short, since, 7 * S));
         assert!(
-            !table.expires_locks(SessionId(3), &long, since, 110 * S),
+            !table.decide_lock_expiry(SessionId(3), &long, since, 110 * S),
             "clocks differ"
         );
-        assert!(table.expires_locks(SessionId(3), &long, since, 111 * S));
-        assert!(!table.expires_locks(SessionId(4), &ever, since, Duration::MAX));
+        assert!(table.decide_lock_expiry(SessionId(3), &long, since, 111 * S));
+        assert!(!table.decide_lock_expiry(SessionId(4), &ever, since, Duration::MAX));
     }
 
     #[test]
@@ -508,9 +515,9 @@ mod tests {
         let id = SessionId(7);
         let record = session(NodeId(2), 5 * S);
         let mut table = Renewals::default();
-        assert!(table.expires_locks(id, &record, S, 8 * S));
+        assert!(table.decide_lock_expiry(id, &record, S, 8 * S));
         table.last_contact.insert(record.node, 13 * S);
-        assert!(table.expires_locks(id, &record, S, 14 * S));
+        assert!(table.decide_lock_expiry(id, &record, S, 14 * S));
     }
 
     #[test]
@@ -519,7 +526,12 @@ mod tests {
         let node = NodeId(2);
         liveness.table.lock().last_contact.insert(node, 100 * S);
         let delegation = delegation_of(InodeSet::all());
-        let revokes = |at| liveness.table.lock().revokes(&delegation, node, S, at * S);
+        let revokes = |at| {
+            liveness
+                .table
+                .lock()
+                .decide_revocation(&delegation, node, S, at * S)
+        };
         liveness.table.lock().wanted.insert(NodeId(3), 101 * S);
         assert!(!revokes(999));
         liveness.table.lock().wanted.insert(node, 99 * S);
@@ -534,8 +546,8 @@ mod tests {
     fn a_partial_delegation_is_revoked_even_if_unwanted() {
         let delegation = delegation_of(InodeSet::default());
         let mut table = Renewals::default();
-        assert!(!table.revokes(&delegation, NodeId(2), S, 31 * S));
-        assert!(table.revokes(&delegation, NodeId(2), S, 32 * S));
+        assert!(!table.decide_revocation(&delegation, NodeId(2), S, 31 * S));
+        assert!(table.decide_revocation(&delegation, NodeId(2), S, 32 * S));
     }
 
     #[test]
@@ -589,14 +601,19 @@ mod tests {
         let liveness = Liveness::default();
         let session = SessionId(7);
         let node = NodeId(2);
-        let at = |s: u32, is_dead| liveness.table.lock().evicts(session, node, is_dead, s * S);
+        let at = |s: u32, is_dead| {
+            liveness
+                .table
+                .lock()
+                .decide_eviction(session, node, is_dead, s * S)
+        };
         assert!(!at(111, false));
         assert!(liveness.renew(node));
         assert!(at(111, true));
         assert!(!liveness.renew(node) && liveness.renew(NodeId(3)));
         assert!(!at(116, false), "under way");
         assert!(at(117, false), "proposed again");
-        liveness.session_evicted(session);
+        liveness.note_session_evicted(session);
         assert!(liveness.renew(node));
     }
 
@@ -633,24 +650,27 @@ mod tests {
         let mut table = Renewals::default();
         let since = table.begin_check(1, 100 * S);
         assert!(
-            !table.expires_locks(id, ten, since, 111 * S),
+            !table.decide_lock_expiry(id, ten, since, 111 * S),
             "a full lease"
         );
-        assert!(table.expires_locks(id, ten, since, 112 * S));
-        assert!(!table.expires_locks(id, ten, since, 113 * S), "under way");
+        assert!(table.decide_lock_expiry(id, ten, since, 112 * S));
         assert!(
-            table.expires_locks(id, ten, since, 118 * S),
+            !table.decide_lock_expiry(id, ten, since, 113 * S),
+            "under way"
+        );
+        assert!(
+            table.decide_lock_expiry(id, ten, since, 118 * S),
             "proposed again"
         );
         table.last_contact.insert(node, 118 * S);
-        assert!(!table.expires_locks(next, ten, since, 129 * S));
+        assert!(!table.decide_lock_expiry(next, ten, since, 129 * S));
 
         // A check each second, then a stall.
         for at in 118..130 {
             assert_eq!(table.begin_check(1, at * S), 118 * S);
         }
         assert_eq!(table.begin_check(1, 140 * S), 140 * S);
-        assert!(!table.expires_locks(next, ten, 140 * S, 141 * S));
+        assert!(!table.decide_lock_expiry(next, ten, 140 * S, 141 * S));
         assert!(table.expiring.contains_key(&id), "it is still under way");
         assert_eq!(table.begin_check(2, 141 * S), 141 * S, "another term");
         assert!(table.expiring.is_empty());

@@ -96,7 +96,7 @@ pub async fn probe(
             last = Instant::now();
         }
         if let Some((_, sent, asked)) = awaited.take_if(|_| is_applied) {
-            staleness.passed(asked.unwrap_or_default());
+            staleness.note_barrier_passed(asked.unwrap_or_default());
             let session = proposer.session();
             // The store can be ahead of the reports of lost locks, but the renewal's result is not.
             let is_renewing = renewal.as_ref().is_some_and(|task| !task.is_finished());

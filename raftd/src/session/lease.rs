@@ -65,7 +65,7 @@ impl Lease {
     }
 
     /// Waits for a renewal since the last call.  Only one task may call it.
-    pub async fn renewed(&self) {
+    pub async fn wait_renewed(&self) {
         self.renewed.notified().await;
     }
 

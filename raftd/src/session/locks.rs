@@ -148,7 +148,7 @@ pub struct Locks {
 
 impl Locks {
     pub fn new(store: Arc<Store>, proposer: Arc<Proposer>, lease: Arc<Lease>) -> Arc<Locks> {
-        let first = LOCAL_IDS | proposer.first_unique();
+        let first = LOCAL_IDS | proposer.first_unique_number();
         Arc::new(Locks {
             store,
             proposer,

@@ -41,7 +41,7 @@ pub struct Staleness(Mutex<Option<Duration>>);
 
 impl Staleness {
     /// Records that this node has all that any node had acknowledged before boot time `asked`.
-    pub fn passed(&self, asked: Duration) {
+    pub fn note_barrier_passed(&self, asked: Duration) {
         let mut last = self.0.lock();
         *last = (*last).max(Some(asked));
     }
@@ -134,8 +134,8 @@ mod tests {
         assert!(age.is_within(None));
         assert!(!age.is_within(Some(Duration::from_secs(3600))));
         let now = boottime().unwrap();
-        age.passed(now);
-        age.passed(now.saturating_sub(Duration::from_secs(7)));
+        age.note_barrier_passed(now);
+        age.note_barrier_passed(now.saturating_sub(Duration::from_secs(7)));
         assert!(age.is_within(Some(Duration::from_secs(3600))));
         assert!(age.get().is_some_and(|age| age < Duration::from_secs(7)));
     }

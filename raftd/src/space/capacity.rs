@@ -109,8 +109,8 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
             let was_active = proposed_pressure.unwrap_or(applied);
             let files = reported_files.unwrap_or(disk.files.nodes.get(&node).copied());
             let lacks_inodes = has_inode_pressure(&disk, files, was_active);
-            let wait = detector.wait(&disk, &consensus.store);
-            let active = detector.has_pressure(&disk, was_active) || lacks_inodes;
+            let wait = detector.postpone_report(&disk, &consensus.store);
+            let active = detector.update_pressure(&disk, was_active) || lacks_inodes;
             if let Some(last) = reported {
                 disk.discount_preallocation(last);
                 if let Some(growth) = wait {

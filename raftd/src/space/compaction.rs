@@ -150,7 +150,7 @@ struct PeerLag(Option<(u64, Instant)>);
 impl PeerLag {
     /// Records that the peer is `missing` this many of the log's `entries`.  Returns whether it has
     /// missed more than half of them, without getting closer, for `RETENTION_GRACE`.
-    fn is_stuck(&mut self, missing: u64, entries: u64, now: Instant) -> bool {
+    fn update_stuck(&mut self, missing: u64, entries: u64, now: Instant) -> bool {
         self.0 = match self.0 {
             _ if missing <= entries / 2 => None,
             Some((least, since)) if missing >= least => Some((least, since)),
@@ -189,7 +189,7 @@ fn unneeded_index(
         let missing = last.saturating_sub(index);
         let entries = last.saturating_sub(first);
         let lag = lags.entry(id).or_default();
-        lag.is_stuck(missing, entries, Instant::now())
+        lag.update_stuck(missing, entries, Instant::now())
     };
     let needed = |(id, matched): (&NodeId, &Option<LogId>)| {
         let index = matched.map_or(0, |id| id.index);
@@ -381,7 +381,7 @@ mod tests {
     fn a_live_peer_that_makes_no_progress() {
         let mut peer = PeerLag::default();
         let start = Instant::now();
-        let mut at = |s, missing| peer.is_stuck(missing, 1000, start + Duration::from_secs(s));
+        let mut at = |s, missing| peer.update_stuck(missing, 1000, start + Duration::from_secs(s));
         assert!(!at(0, 900) && !at(60, 950));
         assert!(at(61, 999));
         // It catches up, if slowly.

@@ -46,7 +46,7 @@ pub(super) struct PressureDetector {
     objects: Option<u64>,
     /// Consecutive inexact measurements with little free space.
     inexact: u32,
-    /// The last result of `has_pressure`.
+    /// The last result of `update_pressure`.
     is_active: bool,
     /// The last `Measurement::overhead`.
     overhead: u64,
@@ -101,7 +101,7 @@ impl PressureDetector {
     /// `INEXACT_MAX` reports wait, unless the loss may be disk pressure.  Returns None to report
     /// now, or else the log's growth, which must be reported at once: the last report has promised
     /// that space.
-    pub fn wait(&mut self, disk: &Measurement, store: &Store) -> Option<u64> {
+    pub fn postpone_report(&mut self, disk: &Measurement, store: &Store) -> Option<u64> {
         let before = std::mem::replace(&mut self.overhead, disk.overhead);
         let growth = disk.overhead.saturating_sub(before);
         if disk.is_exact || disk.free.bytes >= scaled(PRESSURE_BEGINS) {
@@ -125,7 +125,7 @@ impl PressureDetector {
     /// space left to dfsd (`ours`) is below the baseline.  It ends when apply is not stalled and
     /// there is free space again, or `ours` has recovered: new files may take the space at once.
     /// Also updates the baseline.
-    pub fn has_pressure(&mut self, disk: &Measurement, was_active: bool) -> bool {
+    pub fn update_pressure(&mut self, disk: &Measurement, was_active: bool) -> bool {
         let lost = self
             .update_baseline(disk, was_active)
             .saturating_sub(disk.ours);
@@ -216,7 +216,7 @@ mod tests {
     /// A detector whose predecessor has seen only `disk`.
     fn restarted_after(disk: &Measurement) -> PressureDetector {
         let mut detector = PressureDetector::new(None);
-        assert!(!detector.has_pressure(disk, false));
+        assert!(!detector.update_pressure(disk, false));
         PressureDetector::new(detector.unsaved())
     }
 
@@ -228,7 +228,7 @@ mod tests {
                 is_exact: ours.is_some(),
                 ..exact(free, ours.unwrap_or(0), file_bytes)
             };
-            detector.has_pressure(&disk, was_active)
+            detector.update_pressure(&disk, was_active)
         };
         // The disk was full before the first measurement.
         assert!(!active(0, Some(900), 500, false));
@@ -249,25 +249,25 @@ mod tests {
     #[test]
     fn removals_cannot_hide_pressure() {
         let mut detector = PressureDetector::default();
-        assert!(!detector.has_pressure(&exact(100, 1000, 900), false));
+        assert!(!detector.update_pressure(&exact(100, 1000, 900), false));
         let inexact = |ours, file_bytes| Measurement {
             is_exact: false,
             ..exact(0, ours, file_bytes)
         };
         for disk in [inexact(900, 800), inexact(900, 900)] {
-            assert!(!detector.has_pressure(&disk, false) && !detector.needs_pause(&disk));
+            assert!(!detector.update_pressure(&disk, false) && !detector.needs_pause(&disk));
         }
         detector.inexact = INEXACT_MAX;
         assert!(detector.needs_pause(&inexact(900, 900)));
         assert!(!detector.needs_pause(&inexact(990, 900)));
-        assert!(detector.has_pressure(&exact(0, 900, 900), false));
+        assert!(detector.update_pressure(&exact(0, 900, 900), false));
     }
 
     #[test]
     fn freed_holes_are_no_pressure() {
         let mut detector = PressureDetector::default();
-        assert!(!detector.has_pressure(&exact(0, 1000, 900), false));
-        assert!(!detector.has_pressure(&exact(0, 950, 850), false));
+        assert!(!detector.update_pressure(&exact(0, 1000, 900), false));
+        assert!(!detector.update_pressure(&exact(0, 950, 850), false));
     }
 
     #[test]
@@ -278,12 +278,12 @@ mod tests {
         {
             let mut detector = PressureDetector::default();
             for data in [0, used] {
-                assert!(!detector.has_pressure(&exact(1000 - data, 1100, data), false));
+                assert!(!detector.update_pressure(&exact(1000 - data, 1100, data), false));
             }
             let mut taken = (1..=1100).map(|n| (1100 - used).min(n * step));
             let disk = |taken| exact((1000 - used).saturating_sub(taken), 1100 - taken, used);
             assert!(
-                taken.any(|taken| detector.has_pressure(&disk(taken), false)),
+                taken.any(|taken| detector.update_pressure(&disk(taken), false)),
                 "{used}"
             );
         }
@@ -317,23 +317,23 @@ mod tests {
                 ..exact(400, 1000, 500)
             };
             let mut detector = restarted_after(&before);
-            assert!(detector.has_pressure(&exact(0, 600, 500), was_reported));
+            assert!(detector.update_pressure(&exact(0, 600, 500), was_reported));
             assert_eq!(detector.unsaved(), None, "needed after another crash");
-            assert!(!detector.has_pressure(&exact(0, 1000, 900), true));
+            assert!(!detector.update_pressure(&exact(0, 1000, 900), true));
         }
     }
 
     #[test]
     fn removals_before_a_crash_do_not_hide_pressure() {
         let mut detector = restarted_after(&exact(15, 1000, 500));
-        assert!(!detector.has_pressure(&exact(65, 1000, 470), false));
+        assert!(!detector.update_pressure(&exact(65, 1000, 470), false));
         let mut detector = PressureDetector::new(detector.unsaved().or(detector.saved));
-        assert!(detector.has_pressure(&exact(20, 955, 470), false));
+        assert!(detector.update_pressure(&exact(20, 955, 470), false));
     }
 
     #[test]
     fn a_restart_does_not_invent_pressure() {
-        let active = |disk| restarted_after(&exact(400, 1000, 500)).has_pressure(&disk, false);
+        let active = |disk| restarted_after(&exact(400, 1000, 500)).update_pressure(&disk, false);
         assert!(!active(exact(0, 1000, 900)), "new files");
         assert!(
             !active(exact(0, 1000, 500)),
@@ -352,8 +352,8 @@ mod tests {
     #[test]
     fn a_start_with_free_space_takes_a_new_baseline() {
         let mut detector = restarted_after(&exact(900, 1000, 0));
-        assert!(!detector.has_pressure(&exact(200, 1000, 700), false));
+        assert!(!detector.update_pressure(&exact(200, 1000, 700), false));
         assert_eq!(detector.unsaved().unwrap().file_bytes, 700 * MIB);
-        assert!(detector.has_pressure(&exact(0, 800, 700), false));
+        assert!(detector.update_pressure(&exact(0, 800, 700), false));
     }
 }

@@ -79,7 +79,7 @@ impl Progress {
     /// Updates and returns whether the schedule must take a snapshot.  It becomes due only at the
     /// first call in period `number`, if it then `lacks` one.  It stays due until it no longer
     /// lacks one, or the ID of its `newest` snapshot changes.
-    fn is_due(&mut self, number: u64, newest: Option<u64>, lacks: bool) -> bool {
+    fn update_due(&mut self, number: u64, newest: Option<u64>, lacks: bool) -> bool {
         if std::mem::replace(&mut self.newest, newest) != newest || !lacks {
             self.due_since = None;
         }
@@ -165,7 +165,7 @@ impl Scheduler {
             };
             let lacks = is_needed && all.iter().all(|s| s.name != name);
             let progress = self.schedules.entry(period).or_default();
-            let is_due = progress.is_due(number, own.last().map(|s| s.id), lacks);
+            let is_due = progress.update_due(number, own.last().map(|s| s.id), lacks);
             due.extend(progress.due_since.map(|at| (Period(period), at)));
             // At the limit, the snapshot that the next one would displace goes first.
             let keep = (keep as usize).saturating_sub(usize::from(is_due && is_full));
@@ -175,7 +175,8 @@ impl Scheduler {
                 }
             }
             // Longer periods come first, so that a short one cannot starve them.
-            let can_take = |sup: Superblock| snapshot::has_space(&all, &sup) && sup.fits_slots();
+            let can_take =
+                |sup: Superblock| snapshot::has_space(&all, &sup) && sup.leaves_bits_for_slots();
             if is_due && !is_full && can_take(superblock::load(v)?) {
                 let pin = None;
                 take = Some(Op::TakeSnapshot { name, kind, pin });
@@ -240,14 +241,17 @@ mod tests {
     #[test]
     fn due_only_from_the_beginning_of_a_period() {
         let mut progress = Progress::default();
-        assert!(progress.is_due(1, None, true) && progress.is_due(1, None, true));
-        assert!(!progress.is_due(1, Some(7), false));
-        assert!(!progress.is_due(1, None, true), "dropped by hand");
-        assert!(!progress.is_due(2, Some(5), false));
-        assert!(!progress.is_due(2, Some(5), true), "changed in the period");
-        assert!(progress.is_due(3, Some(5), true));
+        assert!(progress.update_due(1, None, true) && progress.update_due(1, None, true));
+        assert!(!progress.update_due(1, Some(7), false));
+        assert!(!progress.update_due(1, None, true), "dropped by hand");
+        assert!(!progress.update_due(2, Some(5), false));
+        assert!(
+            !progress.update_due(2, Some(5), true),
+            "changed in the period"
+        );
+        assert!(progress.update_due(3, Some(5), true));
         let since = progress.due_since;
-        assert!(progress.is_due(4, Some(5), true) && progress.due_since == since);
+        assert!(progress.update_due(4, Some(5), true) && progress.due_since == since);
     }
 
     #[test]

@@ -224,7 +224,7 @@ impl Store {
     /// Before `op`, with a payload of `len` bytes, changes a file: verifies the partly overwritten
     /// blocks at both ends, so that their new checksums hide no corruption.  Recreates a missing
     /// backing file.  None if no data changes.
-    pub(super) fn edges(
+    pub(super) fn verify_edges(
         &self,
         op: &DataOp,
         len: u64,
@@ -296,8 +296,8 @@ impl Store {
     }
 
     /// Updates the block checksums after `op` has written `bytes`.  A partly overwritten block that
-    /// had failed verification (`edges`) keeps its marker and is queued for repair; new corruption
-    /// is logged.
+    /// had failed verification (`verify_edges`) keeps its marker and is queued for repair; new
+    /// corruption is logged.
     pub(super) fn update_checksums(
         &self,
         op: &DataOp,

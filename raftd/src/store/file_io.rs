@@ -210,7 +210,9 @@ impl Worker {
                     .lock()
                     .prepare(store, op, len, job.old_size)?;
             }
-            job.edges = store.edges(op, len, job.old_size, is_replay).map(Box::new);
+            job.edges = store
+                .verify_edges(op, len, job.old_size, is_replay)
+                .map(Box::new);
         }
         match *op {
             DataOp::Copy {

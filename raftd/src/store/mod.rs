@@ -245,7 +245,7 @@ impl Store {
         for journal in &unreadable {
             log_warnx!("{}: new files may be lost", journal.error);
         }
-        let mut found = Markers::of(dir, identity)?;
+        let mut found = Markers::recover_and_read(dir, identity)?;
         let (log, meta, cached) = found.open(opts)?;
         let position = cached.position;
         log.enforce_order(position.index());
@@ -293,7 +293,7 @@ impl Store {
             damage: DamageMap::default(),
             rejoin_id: found.rejoin_id,
             lost_peers: Mutex::new(found.lost_peers),
-            is_expelled: recover::is_expelled(dir).map_err(at(dir))?,
+            is_expelled: recover::load_or_clear_expulsion(dir).map_err(at(dir))?,
             map_size: opts.map_size,
             alarm: Mutex::default(),
             unreadable_journals: Mutex::new(unreadable),

@@ -62,7 +62,7 @@ pub(super) struct Cached {
 
 impl Markers {
     /// Reads the marker files in `dir`, and completes an interrupted salvage, resync or quarantine.
-    pub fn of(dir: &Path, identity: StoreIdentity) -> Result<Markers, StoreError> {
+    pub fn recover_and_read(dir: &Path, identity: StoreIdentity) -> Result<Markers, StoreError> {
         // A killed raftd may have left a marker that is not durable yet.
         sync_dir(dir).map_err(at(dir))?;
         salvage::finish(dir).map_err(at(dir))?;
@@ -88,7 +88,7 @@ impl Markers {
             rejoin_id: rejoin_id.filter(|store| *store != identity.store),
             known_peers: KnownPeers::open(dir).map_err(at(&dir.join("peers")))?,
             lost_peers: recover::load(dir).map_err(at(&dir.join("recover")))?,
-            database: crash::found(dir).map_err(at(dir))?,
+            database: crash::assess_and_update_markers(dir).map_err(at(dir))?,
             dir: dir.to_owned(),
             identity,
             resync,

@@ -391,7 +391,7 @@ impl Drop for Pause<'_> {
         let mut state = self.queues.state.lock();
         state.remove(self.at, None);
         self.queues.schedule(&mut state);
-        self.queues.announce(&state);
+        self.queues.wake_waiters(&state);
     }
 }
 
@@ -474,7 +474,7 @@ impl Queues {
                 if is_met {
                     return;
                 }
-                self.hurry(&mut state, most);
+                self.wake_or_start_worker(&mut state, most);
             }
             let began = Instant::now();
             most = timeout(STUCK_AFTER, progress)
@@ -503,7 +503,7 @@ impl Queues {
         let mut goes_on = true;
         while goes_on && !state.is_done(seq) && state.failures.is_empty() {
             let is_stuck = state.taken_at.is_some_and(|at| at.elapsed() >= STUCK_AFTER);
-            self.hurry(
+            self.wake_or_start_worker(
                 &mut state,
                 if is_stuck {
                     WORKERS_MAX
@@ -530,7 +530,7 @@ impl Queues {
         while let Some((seq, key)) = state.postponed.pop_first() {
             state.ready.insert((Priority::Background, seq), key);
         }
-        self.hurry(&mut state, WORKERS_MAX);
+        self.wake_or_start_worker(&mut state, WORKERS_MAX);
     }
 
     /// Sets how to start a worker: `start` must have a new thread call `next` until it gets None.
@@ -587,7 +587,7 @@ impl Queues {
     /// Makes sure that the ready jobs will run, although each busy worker may be stuck.
     fn schedule(&self, state: &mut State) {
         if state.has_awaited_job() {
-            return self.hurry(state, WORKERS_MAX);
+            return self.wake_or_start_worker(state, WORKERS_MAX);
         }
         let is_due = if state.ready.is_empty() {
             false
@@ -597,12 +597,12 @@ impl Queues {
             state.workers == 0 || state.taken_at.is_some_and(|at| at.elapsed() > TICK)
         };
         if is_due {
-            self.hurry(state, BACKGROUND_MAX);
+            self.wake_or_start_worker(state, BACKGROUND_MAX);
         }
     }
 
     /// Wakes a worker for a ready job, or starts one if all are busy and fewer than `most` exist.
-    fn hurry(&self, state: &mut State, most: usize) {
+    fn wake_or_start_worker(&self, state: &mut State, most: usize) {
         if state.ready.is_empty() {
             return;
         }
@@ -614,7 +614,7 @@ impl Queues {
     }
 
     /// Wakes apply if it waits for the queues, and the checkpoint if its jobs are done.
-    fn announce(&self, state: &State) {
+    fn wake_waiters(&self, state: &State) {
         self.progress.notify_waiters();
         if state.checkpoint.is_some_and(|seq| state.is_done(seq)) {
             self.done.notify_all();
@@ -634,7 +634,7 @@ impl Queues {
         let now = *state.taken_at.insert(Instant::now());
         state.running.insert(taken.0.seq, (now, taken.1.op.ino()));
         if state.has_awaited_job() {
-            self.hurry(&mut state, WORKERS_MAX);
+            self.wake_or_start_worker(&mut state, WORKERS_MAX);
         }
         Some(taken)
     }
@@ -646,7 +646,7 @@ impl Queues {
         state.failures.remove(&at.seq);
         self.account.release(job.backlog());
         state.remove(at, Some(job));
-        self.announce(&state);
+        self.wake_waiters(&state);
         state.written_upto()
     }
 
@@ -691,7 +691,7 @@ impl Queues {
     pub(super) fn fail(&self, at: Ticket, alarm: String) -> bool {
         let mut state = self.state.lock();
         // Other jobs may free space.
-        self.hurry(&mut state, WORKERS_MAX);
+        self.wake_or_start_worker(&mut state, WORKERS_MAX);
         self.done.notify_all();
         state.failures.insert(at.seq, alarm).is_none()
     }

@@ -212,7 +212,11 @@ impl Execution<'_, '_> {
 
     /// Takes the locks on `ino` from the sessions whose lease has run out and that would block
     /// `wanted`.  Then fences all other sessions that have lost locks on `ino`; see `displace`.
-    pub(in crate::fs) fn contest(&mut self, ino: InodeNo, wanted: &Lock) -> MetaResult<()> {
+    pub(in crate::fs) fn take_from_lapsed_rivals(
+        &mut self,
+        ino: InodeNo,
+        wanted: &Lock,
+    ) -> MetaResult<()> {
         for session in lapsed_rivals(self.tx, &get(self.tx, ino)?, wanted)? {
             self.expire(session, BTreeSet::from([ino]))?;
         }

@@ -98,7 +98,11 @@ impl Execution<'_, '_> {
     /// Truncates `inode` to 0 by leaving its backing file to the snapshots and giving it a new one,
     /// if that saves copying data for them.  Returns whether it has done so.  The caller saves the
     /// inode.
-    pub(in crate::fs) fn leave_file(&mut self, ino: InodeNo, inode: &mut Inode) -> OpResult<bool> {
+    pub(in crate::fs) fn leave_file_to_snapshots(
+        &mut self,
+        ino: InodeNo,
+        inode: &mut Inode,
+    ) -> OpResult<bool> {
         let old = inode.file(ino);
         if self.options.is_speculative
             || cluster_version(self.tx)? < ADOPTION_SINCE

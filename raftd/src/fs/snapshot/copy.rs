@@ -33,7 +33,7 @@ use std::ops::Range;
 
 /// Most copies in one `Op::CopyExtents`.  Each takes three flushes.
 const STEP: usize = 8;
-/// The copies that `fits_copies` counts with one view, which delays apply.
+/// The copies that `check_space_for_copies` counts with one view, which delays apply.
 const SLICE: usize = 128;
 
 /// The versions of extents that an operation needs, computed before it changes anything.
@@ -72,7 +72,11 @@ struct OldExtent {
 
 /// The offset at which the first `Op::CopyExtents` must stop, if zeroing or cutting off `bytes`
 /// needs more copies for snapshots than one log entry may make.  None if it needs no more.
-pub fn next_to_copy(v: &View<'_>, ino: InodeNo, bytes: Range<u64>) -> MetaResult<Option<u64>> {
+pub fn end_of_first_copy_step(
+    v: &View<'_>,
+    ino: InodeNo,
+    bytes: Range<u64>,
+) -> MetaResult<Option<u64>> {
     let (Some(newest), Some(inode)) = (superblock::load(v)?.snapshots.newest, inode::get(v, ino)?)
     else {
         return Ok(None);
@@ -90,7 +94,7 @@ pub fn next_to_copy(v: &View<'_>, ino: InodeNo, bytes: Range<u64>) -> MetaResult
 
 /// Fails with `NoSpace` unless there is space for all the copies that snapshots need before `bytes`
 /// is zeroed or cut off.  Counts them in batches, because holding a view delays apply.
-pub fn fits_copies(meta: &Meta, ino: InodeNo, mut bytes: Range<u64>) -> OpResult<()> {
+pub fn check_space_for_copies(meta: &Meta, ino: InodeNo, mut bytes: Range<u64>) -> OpResult<()> {
     let mut files = 0;
     let mut blocks = 0;
     loop {

@@ -15,8 +15,8 @@
 //! Predicts how much space dropping snapshots would free.
 
 use super::copy::{size_until, Hidden};
-use super::kept::{file_of, hidden_cost, keeper, version_cost};
-use super::purge::is_read;
+use super::kept::{charged_snapshot, file_of, hidden_cost, version_cost};
+use super::purge::is_version_needed;
 use super::{version, Snapshot};
 use crate::fs::file;
 use crate::fs::superblock::Kept;
@@ -86,7 +86,7 @@ fn inherited(meta: &Meta, heir: &Snapshot, dropped: &[Snapshot]) -> MetaResult<K
 /// the saved version if `heir` reads it, and the data of a deleted file that is charged with it.
 fn needed_by(v: &View<'_>, heir: &Snapshot, record: &[u8], id: u64) -> MetaResult<Kept> {
     let old = version::find(v, record, id)?.value();
-    let mut needed = if is_read(v, heir, (record, id, old))? {
+    let mut needed = if is_version_needed(v, heir, (record, id, old))? {
         version_cost(v, record, old)?
     } else {
         Kept::default()
@@ -95,7 +95,7 @@ fn needed_by(v: &View<'_>, heir: &Snapshot, record: &[u8], id: u64) -> MetaResul
         return Ok(needed);
     };
     if let Some(hidden) = file::get(v, file)?.filter(|inode| inode.is_hidden()) {
-        if keeper(v, file)? == id {
+        if charged_snapshot(v, file)? == id {
             // A file that has grown since is cut to the size that the remaining snapshots read.
             let size = size_until(v, file, 0, heir, Hidden::Ignored)?;
             let mut cost = hidden_cost(&hidden);

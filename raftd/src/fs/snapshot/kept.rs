@@ -75,7 +75,7 @@ fn references(v: &View<'_>, file: FileNo) -> MetaResult<Vec<Reference>> {
 
 /// The ID of the snapshot that is charged for a backing file that only snapshots read: the highest
 /// ID among the saved versions of inodes that have the file.
-pub(super) fn keeper(v: &View<'_>, file: FileNo) -> MetaResult<u64> {
+pub(super) fn charged_snapshot(v: &View<'_>, file: FileNo) -> MetaResult<u64> {
     let last = references(v, file)?.iter().map(|it| it.id).max();
     last.ok_or(MetaError::Corrupt("hidden inode"))
 }
@@ -120,7 +120,7 @@ impl Execution<'_, '_> {
         let blocks = inode.contents_blocks();
         self.sup.used_blocks = self.decrement(self.sup.used_blocks, blocks);
         self.charge(inode.tree, -(blocks as i64), 0)?;
-        self.hide(file, inode)?;
+        self.keep_for_snapshots(file, inode)?;
         self.forget_owners(file)
     }
 
@@ -140,7 +140,11 @@ impl Execution<'_, '_> {
     /// Cuts a backing file that has no owner to the size that snapshots still read, and charges
     /// that to a snapshot; removes it if they read nothing.  The caller must have uncharged its
     /// blocks.
-    pub(in crate::fs) fn hide(&mut self, ino: FileNo, inode: &Inode) -> MetaResult<()> {
+    pub(in crate::fs) fn keep_for_snapshots(
+        &mut self,
+        ino: FileNo,
+        inode: &Inode,
+    ) -> MetaResult<()> {
         let sizes = references(self.tx, ino)?.into_iter().map(|it| it.size);
         let needed = sizes.max().unwrap_or(0);
         let size = inode.size().min(needed.next_multiple_of(BLOCK));
@@ -158,13 +162,13 @@ impl Execution<'_, '_> {
         let blocks = self.blocks_left(ino, inode.contents_blocks(), &freed)?;
         let hidden = Inode::hidden(size, blocks, inode.data_version + u64::from(is_cut));
         file::put_hidden(self.tx, ino, Some(&hidden), Versioning)?;
-        self.charge_kept(keeper(self.tx, ino)?, hidden_cost(&hidden))
+        self.charge_kept(charged_snapshot(self.tx, ino)?, hidden_cost(&hidden))
     }
 
-    /// Takes back what `hide` has charged to a snapshot for the backing file `ino`, before the file
-    /// is hidden again or gets an owner.
+    /// Takes back what `keep_for_snapshots` has charged to a snapshot for the backing file `ino`,
+    /// before the file is hidden again or gets an owner.
     pub(in crate::fs) fn uncharge_hidden(&mut self, ino: FileNo, inode: &Inode) -> MetaResult<()> {
-        self.uncharge_kept(keeper(self.tx, ino)?, hidden_cost(inode))
+        self.uncharge_kept(charged_snapshot(self.tx, ino)?, hidden_cost(inode))
     }
 
     /// Adds to the space that snapshot `id` keeps, and to the total of all snapshots.
@@ -208,7 +212,7 @@ impl Execution<'_, '_> {
             next = page.next;
             for (ino, inode) in page.files {
                 if inode.is_hidden() && !is_copy(ino) {
-                    let id = keeper(self.tx, ino)?;
+                    let id = charged_snapshot(self.tx, ino)?;
                     kept.entry(id).or_default().add(hidden_cost(&inode));
                 }
             }

@@ -42,7 +42,7 @@ impl Execution<'_, '_> {
         if !is_valid_name(name) {
             return Err(FsError::Invalid.into());
         }
-        if !self.sup.fits_slots() {
+        if !self.sup.leaves_bits_for_slots() {
             return Err(FsError::TooBig.into());
         }
         // The schedule may have ended since the leader found it due.

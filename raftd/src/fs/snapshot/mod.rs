@@ -66,7 +66,7 @@ mod version;
 pub use super::file::{is_copy, COPY_BIT};
 pub use adopt::data_owner;
 pub use advance::{advance_copies, has_advance_copies, AdvanceCopies};
-pub use copy::{fits_copies, next_to_copy, write_needs_copy};
+pub use copy::{check_space_for_copies, end_of_first_copy_step, write_needs_copy};
 pub use early_drop::{early_drops, grace, graces_of_droppable, EarlyDrops};
 pub use forecast::{freed_by, kept_by};
 pub use hold::{holds, Holds};

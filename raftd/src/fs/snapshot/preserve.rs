@@ -115,7 +115,7 @@ impl Execution<'_, '_> {
         ino: InodeNo,
         record: &VersionedKey<impl AsRef<[u8]>>,
     ) -> MetaResult<()> {
-        match self.protector(ino)? {
+        match self.snapshot_to_save_for(ino)? {
             Some(newest) => self.save_once(record.bytes(Versioning), newest.id),
             None => Ok(()),
         }
@@ -124,7 +124,7 @@ impl Execution<'_, '_> {
     /// Saves both records of a directory entry before it changes, if the newest snapshot has it.
     /// An entry that was created after that snapshot has a higher cookie than any in it.
     fn preserve_entry(&mut self, dir: InodeNo, name: &[u8], entry: &NameRecord) -> MetaResult<()> {
-        let Some(newest) = self.protector(dir)? else {
+        let Some(newest) = self.snapshot_to_save_for(dir)? else {
             return Ok(());
         };
         let id = newest.id;
@@ -138,7 +138,7 @@ impl Execution<'_, '_> {
     /// The snapshot for which old records of `ino` must be saved: the newest, unless `ino` was
     /// created after it.  None in speculative execution, because the committed operation saves
     /// them.
-    fn protector(&self, ino: InodeNo) -> MetaResult<Option<Snapshot>> {
+    fn snapshot_to_save_for(&self, ino: InodeNo) -> MetaResult<Option<Snapshot>> {
         match self.sup.snapshots.newest {
             Some(id) if !self.options.is_speculative => {
                 Ok(Some(referenced(self.tx, id)?).filter(|s| !s.unborn.contains(ino)))

@@ -33,7 +33,7 @@ use common::fs::{Cookie, InodeNo};
 const STEP: usize = 64;
 
 /// Whether `snapshot` or an older one reads the version of `record` that has the ID `id`.
-pub(super) fn is_read(
+pub(super) fn is_version_needed(
     v: &View<'_>,
     snapshot: &Snapshot,
     (record, id, old): (&[u8], u64, Old<'_>),
@@ -99,14 +99,15 @@ impl Execution<'_, '_> {
         let old = old.as_deref();
         let tag = record.first().copied();
         let heir = match previous {
-            Some(it) if is_read(self.tx, it, (record, id, old))? => Some(it.id),
+            Some(it) if is_version_needed(self.tx, it, (record, id, old))? => Some(it.id),
             _ => None,
         };
         let file = file_of(record, old)?;
         let found = file.map(|file| file::get(self.tx, file)).transpose()?;
         let hidden = file.zip(found.flatten().filter(|inode| inode.is_hidden()));
         // The size of a deleted file, and the snapshot that pays for it, depend on the versions of
-        // its inode.  So its charge is taken back here, and `hide` computes both again below.
+        // its inode.  So its charge is taken back here, and `keep_for_snapshots` computes both
+        // again below.
         if let Some((file, inode)) = &hidden {
             self.uncharge_hidden(*file, inode)?;
         }
@@ -117,7 +118,7 @@ impl Execution<'_, '_> {
             self.delete_copy(copy)?;
         }
         if let Some((file, inode)) = &hidden {
-            self.hide(*file, inode)?;
+            self.keep_for_snapshots(*file, inode)?;
         }
         file.map_or(Ok(()), |file| self.forget_owners(file))
     }

@@ -114,7 +114,7 @@ impl Mounts {
         if InodeSet::touched_directly(&self.view(), op)?.intersects(lost) {
             return Ok(true);
         }
-        let published = footprint::published(&self.view(), op)?;
+        let published = footprint::newly_named(&self.view(), op)?;
         Ok(published.iter().any(|ino| affected.contains(ino)))
     }
 
@@ -127,7 +127,7 @@ impl Mounts {
 
     /// Makes every mount drop everything that it has cached before log index `index`.
     pub(super) fn invalidate(&self, index: u64) {
-        for client in self.kernels() {
+        for client in self.kernel_clients() {
             client.push(&RaftdToFused::InvalAll { index });
         }
     }
@@ -162,7 +162,7 @@ impl Mounts {
         if self.ahead.losses.lock().unsynced.is_empty() {
             return Ok(());
         }
-        let published = footprint::published(&self.view(), op).unwrap_or_default();
+        let published = footprint::newly_named(&self.view(), op).unwrap_or_default();
         let unsynced = &mut self.ahead.losses.lock().unsynced;
         match published.iter().filter(|ino| unsynced.remove(ino)).count() {
             0 => Ok(()),

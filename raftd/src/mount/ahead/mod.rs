@@ -109,7 +109,7 @@ impl Ahead {
 
     /// Records a new inode of a mount with `ahead yes`, as a candidate for a delegation.
     pub(super) fn note_created(&self, parent: InodeNo, name: &[u8], attr: &Attr) {
-        self.delegations.created(parent, name, attr);
+        self.delegations.note_created(parent, name, attr);
     }
 
     /// Notes that a mount has accepted a mutation that it cannot propose yet.  Until

@@ -87,7 +87,7 @@ impl MutationRequest {
 impl Client {
     /// Invalidates the caches of this node's other mounts, whose reads see a predicted result too.
     fn invalidate_other_mounts(self: &Arc<Self>, changes: &[Change], index: u64) {
-        let others = self.mounts.kernels().into_iter();
+        let others = self.mounts.kernel_clients().into_iter();
         for other in others.filter(|other| !Arc::ptr_eq(other, self)) {
             for change in changes {
                 if let Change::Inode { .. } | Change::Owner { .. } | Change::Entry { .. } = change {
@@ -221,7 +221,7 @@ impl Client {
         *order += 1;
         let edit = cmd.op.edit();
         if let (Ok(Reply::Entry { attr, .. }), Some((dir, name))) = (&outcome, edit.created()) {
-            self.mounts.ahead.delegations.created(dir, name, attr);
+            self.mounts.ahead.delegations.note_created(dir, name, attr);
         }
         let has_data = |op: &DataOp| !matches!(op, DataOp::Remove { .. });
         let has_data = effects.data.iter().any(has_data);

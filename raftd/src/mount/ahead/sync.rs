@@ -56,7 +56,7 @@ impl Client {
     /// before their commit, are committed.  Fails if one was lost.  `synced` only informs the
     /// policy that decides where to acknowledge early.
     async fn fsync(&self, id: ReqId, ino: InodeNo, deadline: Instant) -> FsResult<()> {
-        self.mounts.ahead.delegations.synced(ino);
+        self.mounts.ahead.delegations.note_synced(ino);
         self.mounts.wait_pending(ino, deadline).await?;
         self.mounts.proposer.flush(deadline).await?;
         self.take_loss(id, ino)

@@ -36,7 +36,7 @@ const TOP: InodeNo = InodeNo::ROOT;
 const DOTDOT: u64 = 2;
 
 /// Whether the reply to `op` depends on which snapshots exist.
-pub(super) fn reads_top(op: &FsOp) -> bool {
+pub(super) fn depends_on_snapshot_list(op: &FsOp) -> bool {
     match *op {
         FsOp::Lookup { parent, .. } => parent == TOP,
         FsOp::Walk { dir, .. } => dir == TOP,
@@ -75,7 +75,7 @@ impl Client {
                 ino, write: false, ..
             } => {
                 let attr = self.getattr_shown(ino)?;
-                self.opened(ino);
+                self.add_handle(ino);
                 FsRep::Opened {
                     file: attr.ino,
                     attr,

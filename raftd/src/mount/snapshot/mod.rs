@@ -187,7 +187,7 @@ impl Client {
         };
         let client = self.clone();
         run_or_spawn(async move {
-            let needs_barrier = !client.is_dfsctl() && browse::reads_top(&op);
+            let needs_barrier = !client.is_dfsctl() && browse::depends_on_snapshot_list(&op);
             let ready = client.wait_readable(id, needs_barrier, deadline).await;
             // Read the index first: the state may be newer than it, never older.
             let index = client.applied();

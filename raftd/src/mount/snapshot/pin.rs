@@ -36,7 +36,7 @@ use std::sync::Arc;
 const HOLD_PATH_MAX: usize = 4096;
 
 /// Cuts the destination of a restore to the length that a snapshot's hold may record.
-fn bounded(mut path: TreePath) -> TreePath {
+fn truncate_destination(mut path: TreePath) -> TreePath {
     path.0.truncate(HOLD_PATH_MAX);
     path
 }
@@ -90,9 +90,11 @@ impl Client {
         let op = match op {
             BackupOp::BeginRestore { source, to } => Op::BeginRestore {
                 source,
-                to: bounded(to),
+                to: truncate_destination(to),
             },
-            BackupOp::EndRestore { to } => Op::EndRestore { to: bounded(to) },
+            BackupOp::EndRestore { to } => Op::EndRestore {
+                to: truncate_destination(to),
+            },
             BackupOp::SetOrigin { dir, cluster } => Op::SetOrigin { dir, cluster },
             BackupOp::Origin { .. } | BackupOp::DataOwner { .. } | BackupOp::ShowSnapshots => {
                 return Err(FsError::Invalid)

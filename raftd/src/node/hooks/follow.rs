@@ -171,7 +171,7 @@ impl Observer<'_> {
     /// and for any other until the next poll.
     async fn may_have_changed(&self) {
         match self.hook.rule.event {
-            HookEvent::Change => self.hook.watch.woken().await,
+            HookEvent::Change => self.hook.watch.wait_woken().await,
             _ => tick(POLL_INTERVAL).await,
         }
     }

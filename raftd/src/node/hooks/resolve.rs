@@ -209,7 +209,7 @@ impl<'a> Resolver<'a> {
             self.watch.add_name(dir, name);
             dirent::lookup(v, dir, name).map(|attr| attr.ino)
         });
-        let root = subtree::shown(v, mount, last)?.ino;
+        let root = subtree::choose_root(v, mount, last)?.ino;
         self.watch.add_root(root);
         let ino = root;
         let point = Some(mount.point.as_path());

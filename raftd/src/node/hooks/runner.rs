@@ -145,7 +145,13 @@ impl Schedule {
 
     /// Records a finished run for `state`.  `has_written` says that this node has changed the
     /// watched trees during the run, which suggests that the hook triggers itself.
-    fn ran(&mut self, state: u64, result: HookResult, local_changes: u64, has_written: bool) {
+    fn record_run(
+        &mut self,
+        state: u64,
+        result: HookResult,
+        local_changes: u64,
+        has_written: bool,
+    ) {
         let count = |is, n: u32| if is { n.saturating_add(1) } else { 0 };
         self.last = Some((state, Instant::now()));
         self.failures = count(result != HookResult::Ok, self.failures);
@@ -277,7 +283,7 @@ impl<'a> Runner<'a> {
             hook.may_lack_mount.store(lacked_mount, Ordering::SeqCst);
             hook.record(result);
             let after = hook.watch.local_changes();
-            schedule.ran(state, result, after, after != before);
+            schedule.record_run(state, result, after, after != before);
             if schedule.loops == LOOP_RUNS {
                 let name = &hook.rule.name;
                 log_warnx!(
@@ -337,11 +343,11 @@ mod tests {
     fn retries_back_off_until_the_state_changes() {
         let mut schedule = Schedule::default();
         for seconds in [1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300] {
-            schedule.ran(7, HookResult::Exited(1), 0, false);
+            schedule.record_run(7, HookResult::Exited(1), 0, false);
             assert_eq!(wait(&mut schedule, 7, 0), Some(seconds));
         }
         assert_eq!(wait(&mut schedule, 8, 0), Some(0));
-        schedule.ran(8, HookResult::Ok, 0, false);
+        schedule.record_run(8, HookResult::Ok, 0, false);
         assert_eq!(wait(&mut schedule, 8, 0), None);
     }
 
@@ -349,7 +355,7 @@ mod tests {
     fn a_loop_backs_off_until_another_program_writes() {
         let mut schedule = Schedule::default();
         for (run, seconds) in (1..).zip([0, 0, 1, 2, 4]) {
-            schedule.ran(run, HookResult::Ok, run, true);
+            schedule.record_run(run, HookResult::Ok, run, true);
             assert_eq!(wait(&mut schedule, run + 1, run), Some(seconds));
         }
         assert_eq!(wait(&mut schedule, 9, 6), Some(0));

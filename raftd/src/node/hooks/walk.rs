@@ -58,7 +58,7 @@ impl Budget {
     /// Runs `work`, which may wait for the disk, once the walks are within their share of processor
     /// time, and charges its duration to them.  `work` gets the result of `wait`, such as a view of
     /// the metadata, whose time is not charged.
-    async fn spend<T>(&self, wait: impl FnOnce() -> T, work: impl FnOnce(T)) {
+    async fn run_throttled<T>(&self, wait: impl FnOnce() -> T, work: impl FnOnce(T)) {
         let until = *self.0.lock();
         if let Some(until) = until.filter(|until| *until > Instant::now()) {
             sleep_until(until).await;
@@ -128,7 +128,7 @@ pub async fn sum(node: &Node, rule: &HookRule, watch: &Watch) -> (u64, Vec<BadLi
             walks.push(Walk::begin(&view, path, &mounts, watch));
         }
     };
-    budget.spend(|| meta.read(), begin).await;
+    budget.run_throttled(|| meta.read(), begin).await;
     let mut sum = 0u64;
     let mut bad_links = Vec::new();
     for mut walk in walks {
@@ -136,7 +136,7 @@ pub async fn sum(node: &Node, rule: &HookRule, watch: &Watch) -> (u64, Vec<BadLi
         walk.skips_linked_dirs = rule.skips_linked_dirs;
         while !walk.stack.is_empty() || !walk.links.is_empty() {
             let slice = |view| walk.read_slice(&view);
-            budget.spend(|| meta.read(), slice).await;
+            budget.run_throttled(|| meta.read(), slice).await;
             tokio::task::yield_now().await;
         }
         sum = sum.wrapping_add(walk.sum);

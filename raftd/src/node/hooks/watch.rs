@@ -52,7 +52,7 @@ struct Filter {
 impl Filter {
     /// Whether `change` concerns a watched inode, a name on a watched path, or the root of a mount.
     /// Also counts in `displaced` each such name that loses its inode.
-    fn matches(&mut self, change: &Change) -> bool {
+    fn examine_change(&mut self, change: &Change) -> bool {
         match change {
             Change::Inode { ino, .. } => self.inodes.contains(ino),
             Change::Entry { parent, name, lost } => {
@@ -71,8 +71,8 @@ impl Watch {
     /// mount of this node has requested the entry.
     pub fn applied(&self, changes: &[Change], is_local: bool) {
         let mut filter = self.filter.lock();
-        // Not `any`: `matches` must see every change, because it counts some of them.
-        let is_match = changes.iter().filter(|c| filter.matches(c)).count() > 0;
+        // Not `any`: `examine_change` must see every change, because it counts some of them.
+        let is_match = changes.iter().filter(|c| filter.examine_change(c)).count() > 0;
         filter.local_changes += u64::from(is_match && is_local);
         if is_match || filter.is_incomplete && !changes.is_empty() {
             self.wake();
@@ -84,7 +84,7 @@ impl Watch {
     }
 
     /// Waits for a possible change since the last such wait.
-    pub async fn woken(&self) {
+    pub async fn wait_woken(&self) {
         self.woken.notified().await;
     }
 
@@ -159,7 +159,7 @@ mod tests {
 
     fn wakes(watch: &Watch, change: Change) -> bool {
         watch.applied(&[change], false);
-        watch.woken().now_or_never().is_some()
+        watch.wait_woken().now_or_never().is_some()
     }
 
     fn write(ino: u64) -> Change {

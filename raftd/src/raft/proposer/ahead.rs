@@ -88,7 +88,7 @@ impl Proposer {
     }
 
     /// The sequence number of this node's oldest proposal that is not applied yet, if any.
-    pub fn oldest(&self) -> Option<u64> {
+    pub fn oldest_pending_seq(&self) -> Option<u64> {
         let window = self.window.lock();
         (!window.pending.is_empty()).then_some(window.first)
     }

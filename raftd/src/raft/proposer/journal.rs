@@ -244,7 +244,7 @@ impl Journal {
 
     /// Records that the proposals up to sequence number `seq` may have reached the leader.  Call
     /// this before they are sent.
-    pub(super) fn sending(self, seq: u64) {
+    pub(super) fn record_sent(self, seq: u64) {
         self.set(Header::Sent, seq.max(self.get(Header::Sent)));
     }
 
@@ -570,7 +570,7 @@ mod tests {
             Receipt::Failed(FsError::Exists),
         ];
         let slots: Vec<_> = (1..=4).map(|n| old.add((MOUNT, ReqId(n)), n)).collect();
-        old.sending(3);
+        old.record_sent(3);
         slots
             .iter()
             .zip(results)

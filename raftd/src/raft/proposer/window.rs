@@ -266,7 +266,7 @@ impl Window {
                 }
             }
         }
-        self.journal.sending(last.unwrap_or(0));
+        self.journal.record_sent(last.unwrap_or(0));
         let mut origin = Origin {
             session,
             seq: self.first + skip as u64,

@@ -102,7 +102,7 @@ impl Filling {
 
     /// Records that this node has created `ino` as `name` in `parent`.  Tracks it for LIFETIME
     /// ticks if it is a directory, or a file in a new directory that is still being filled.
-    pub fn created(&mut self, parent: InodeNo, name: &[u8], ino: InodeNo, is_dir: bool) {
+    pub fn note_created(&mut self, parent: InodeNo, name: &[u8], ino: InodeNo, is_dir: bool) {
         let loss_path = match self.loss_path_in(parent, name) {
             Some(loss_path) => loss_path,
             None if is_dir => LossPath {
@@ -112,7 +112,7 @@ impl Filling {
             },
             None => return,
         };
-        self.added(parent);
+        self.note_added(parent);
         let entry = Growing {
             loss_path,
             until: self.ticks + LIFETIME,
@@ -124,7 +124,7 @@ impl Filling {
 
     /// Records a new name in `dir`.  Unless it only makes up for a removed one (`shrunk`), that is
     /// growth, which keeps `dir` and its ancestors tracked for another LIFETIME ticks.
-    fn added(&mut self, mut dir: InodeNo) {
+    fn note_added(&mut self, mut dir: InodeNo) {
         let Some(entry) = self.entries.get_mut(&dir) else {
             return;
         };
@@ -142,7 +142,7 @@ impl Filling {
 
     /// Records that a name was removed from `dir`.  The next one added does not count as growth, so
     /// a lock file that comes and goes cannot keep the directory tracked as being filled.
-    pub fn removed(&mut self, dir: InodeNo) {
+    pub fn note_removed(&mut self, dir: InodeNo) {
         if let Some(entry) = self.entries.get_mut(&dir) {
             entry.shrunk += 1;
         }
@@ -151,7 +151,7 @@ impl Filling {
     /// Records that link(2) or rename(2) names `ino` as `name` in `dir`.  A tracked new file gets
     /// its new path, or leaves the table if `dir` is not tracked, since other nodes may now use it.
     /// Moving a tracked directory invalidates the recorded paths, so it clears the table.
-    pub fn named(&mut self, ino: InodeNo, dir: InodeNo, name: &[u8]) {
+    pub fn note_named(&mut self, ino: InodeNo, dir: InodeNo, name: &[u8]) {
         let loss_path = self.loss_path_in(dir, name);
         match (self.entries.get_mut(&ino), loss_path) {
             (None, _) => {}
@@ -163,7 +163,7 @@ impl Filling {
 
     /// Records an fsync(2) of `ino`.  A new directory is then taken to be finished, or a spool: it
     /// and its direct entries leave the table, so changes to them wait for their commit again.
-    pub fn synced(&mut self, ino: InodeNo) {
+    pub fn note_synced(&mut self, ino: InodeNo) {
         if self.entries.get(&ino).is_some_and(|entry| entry.is_dir) {
             self.entries
                 .retain(|other, entry| *other != ino && entry.loss_path.parent != ino);
@@ -197,16 +197,16 @@ mod tests {
 
     fn tree() -> Filling {
         let mut filling = Filling::default();
-        filling.created(OLD, b"top", TOP, true);
-        filling.created(TOP, b"sub", SUB, true);
-        filling.created(SUB, b"file", FILE, false);
+        filling.note_created(OLD, b"top", TOP, true);
+        filling.note_created(TOP, b"sub", SUB, true);
+        filling.note_created(SUB, b"file", FILE, false);
         filling
     }
 
     #[test]
     fn only_new_directories_are_filled() {
         let mut filling = tree();
-        filling.created(OLD, b"lock", InodeNo(5), false);
+        filling.note_created(OLD, b"lock", InodeNo(5), false);
         assert!(filling.covers(&InodeSet::of([TOP, SUB, FILE])));
         assert!(!filling.has(OLD) && !filling.has(InodeNo(5)));
         assert!(!filling.covers(&InodeSet::all()) && !filling.is_bulk());
@@ -218,9 +218,9 @@ mod tests {
     #[test]
     fn growth_keeps_ancestor_directories_but_not_files() {
         let mut filling = tree();
-        filling.created(TOP, b"done", InodeNo(5), true);
+        filling.note_created(TOP, b"done", InodeNo(5), true);
         for n in 10..10 + 3 * LIFETIME {
-            filling.created(SUB, b"more", InodeNo(n), false);
+            filling.note_created(SUB, b"more", InodeNo(n), false);
             filling.tick();
         }
         assert!(filling.has(TOP) && filling.has(SUB) && filling.is_bulk());
@@ -233,8 +233,8 @@ mod tests {
     fn a_lock_file_does_not_count_as_growth() {
         let mut filling = tree();
         for n in 10..10 + LIFETIME {
-            filling.created(SUB, b"lock", InodeNo(n), false);
-            filling.removed(SUB);
+            filling.note_created(SUB, b"lock", InodeNo(n), false);
+            filling.note_removed(SUB);
             filling.tick();
         }
         assert!(!filling.has(SUB) && !filling.has(TOP));
@@ -243,17 +243,17 @@ mod tests {
     #[test]
     fn publishing_or_syncing_ends_filling() {
         let mut filling = tree();
-        filling.named(FILE, TOP, b"moved");
+        filling.note_named(FILE, TOP, b"moved");
         assert_eq!(filling.loss_path(FILE).unwrap().path, b"/top/moved");
-        filling.named(FILE, OLD, b"published");
+        filling.note_named(FILE, OLD, b"published");
         assert!(!filling.has(FILE) && filling.has(SUB));
-        filling.named(TOP, OLD, b"live");
+        filling.note_named(TOP, OLD, b"live");
         assert!(filling.is_empty());
 
         let mut filling = tree();
-        filling.synced(FILE);
+        filling.note_synced(FILE);
         assert!(filling.has(FILE));
-        filling.synced(SUB);
+        filling.note_synced(SUB);
         assert!(!filling.has(SUB) && !filling.has(FILE) && filling.has(TOP));
     }
 
@@ -261,7 +261,7 @@ mod tests {
     fn paths_are_bounded() {
         let mut filling = Filling::default();
         for n in 1..5000 {
-            filling.created(InodeNo(n), b"deeper", InodeNo(n + 1), true);
+            filling.note_created(InodeNo(n), b"deeper", InodeNo(n + 1), true);
             assert!(filling.loss_path(InodeNo(n + 1)).unwrap().path.len() < PATH_MAX + 8);
         }
     }

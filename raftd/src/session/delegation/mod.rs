@@ -182,9 +182,9 @@ impl Delegations {
     }
 
     /// Records that a mount has created this inode, to find the directories that it is filling.
-    pub fn created(&self, parent: InodeNo, name: &[u8], attr: &Attr) {
+    pub fn note_created(&self, parent: InodeNo, name: &[u8], attr: &Attr) {
         let mut filling = self.filling.lock();
-        filling.created(parent, name, attr.ino, attr.is_dir());
+        filling.note_created(parent, name, attr.ino, attr.is_dir());
     }
 
     /// Updates the table of new directories that this node is filling with the names that `op`
@@ -197,18 +197,20 @@ impl Delegations {
         let edits = footprint::edits(&view(), op);
         for edit in edits.into_iter().flatten() {
             match edit {
-                Edit::Unlink((dir, _)) | Edit::Rmdir((dir, _)) => self.filling.lock().removed(dir),
-                Edit::Link(ino, (dir, name)) => self.filling.lock().named(ino, dir, name),
+                Edit::Unlink((dir, _)) | Edit::Rmdir((dir, _)) => {
+                    self.filling.lock().note_removed(dir)
+                }
+                Edit::Link(ino, (dir, name)) => self.filling.lock().note_named(ino, dir, name),
                 Edit::Rename((dir, name), (new_dir, new_name), exchange) => {
-                    let Ok([Some(source), target]) = footprint::named(&view(), edit) else {
+                    let Ok([Some(source), target]) = footprint::named_entries(&view(), edit) else {
                         continue;
                     };
                     let mut filling = self.filling.lock();
-                    filling.named(source.ino, new_dir, new_name);
+                    filling.note_named(source.ino, new_dir, new_name);
                     match target {
-                        Some(target) if exchange => filling.named(target.ino, dir, name),
+                        Some(target) if exchange => filling.note_named(target.ino, dir, name),
                         None if dir == new_dir => {}
-                        _ => filling.removed(dir),
+                        _ => filling.note_removed(dir),
                     }
                 }
                 Edit::Nothing | Edit::Create(_) | Edit::CreateUnnamed(_) | Edit::Inode(..) => {}
@@ -217,8 +219,8 @@ impl Delegations {
     }
 
     /// Records an fsync(2) of `ino`.  A synced directory is no longer considered to be filling.
-    pub fn synced(&self, ino: InodeNo) {
-        self.filling.lock().synced(ino);
+    pub fn note_synced(&self, ino: InodeNo) {
+        self.filling.lock().note_synced(ino);
     }
 
     /// The path to report if `op` is lost.  None, and `op` must then wait for its commit, unless
@@ -283,10 +285,10 @@ impl Delegations {
         for change in &applied.changes {
             match change {
                 Change::Delegated(delegation) if Some(delegation.session) == own => {
-                    self.granted(delegation)
+                    self.note_granted(delegation)
                 }
-                Change::DelegationEnded(session) if Some(*session) == own => self.ended(),
-                Change::DelegationEnded(session) => self.other_released(*session),
+                Change::DelegationEnded(session) if Some(*session) == own => self.note_ended(),
+                Change::DelegationEnded(session) => self.note_other_released(*session),
                 _ => {}
             }
         }
@@ -295,7 +297,7 @@ impl Delegations {
         let is_blocked = |verdict: &&Verdict| matches!(verdict, Verdict::Blocked { .. });
         let blocked = applied.verdicts.iter().find(is_blocked);
         match (session, blocked.or(applied.verdicts.last())) {
-            (_, Some(Verdict::Blocked { by })) if session == own => self.refused_for(by),
+            (_, Some(Verdict::Blocked { by })) if session == own => self.note_blocked_by(by),
             (Some(other), Some(Verdict::Blocked { .. })) => {
                 self.refused.lock().insert(other, Instant::now());
             }
@@ -305,7 +307,7 @@ impl Delegations {
     }
 
     /// Records a write delegation granted to this node, unless it is being returned or was revoked.
-    fn granted(&self, delegation: &Delegation) {
+    fn note_granted(&self, delegation: &Delegation) {
         let mut own = self.own.lock();
         let since = match *own {
             OwnState::None => Instant::now(),
@@ -316,7 +318,7 @@ impl Delegations {
     }
 
     /// Records the end of this node's delegation.  If it is still `Held`, the leader revoked it.
-    fn ended(&self) {
+    fn note_ended(&self) {
         let mut own = self.own.lock();
         if matches!(*own, OwnState::Held(..)) {
             *own = OwnState::Revoked;
@@ -365,7 +367,7 @@ impl Delegations {
         loop {
             tick(TICK).await;
             // A program that waits for an election or a slow disk has not stopped filling.
-            let before = std::mem::replace(&mut oldest, self.proposer.oldest());
+            let before = std::mem::replace(&mut oldest, self.proposer.oldest_pending_seq());
             if before.is_none() || before != oldest {
                 self.filling.lock().tick();
             }

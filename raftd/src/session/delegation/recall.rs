@@ -69,7 +69,7 @@ struct Awaited<'a>(&'a Recalls, (Instant, NodeId));
 impl Recalls {
     /// Lists `holder` as a node whose delegation is being recalled, until the result is dropped.
     /// This waits for nothing: the list only explains slow requests.
-    fn await_holder(&self, holder: NodeId) -> Awaited<'_> {
+    fn list_as_awaited(&self, holder: NodeId) -> Awaited<'_> {
         let wait = (Instant::now(), holder);
         self.awaited.lock().push(wait);
         Awaited(self, wait)
@@ -163,7 +163,7 @@ impl Delegations {
         deadline: Instant,
     ) -> Result<(), FsError> {
         let recall = |(node, delegation)| async move {
-            let _awaited = self.recalls.await_holder(node);
+            let _awaited = self.recalls.list_as_awaited(node);
             let began = Instant::now();
             let recalled = self.recall(node, delegation, kind, deadline).await;
             RECALL.record(began.elapsed());
@@ -271,12 +271,12 @@ impl Delegations {
     }
 
     /// Has the delegations of these sessions recalled: they have blocked an operation of this node.
-    pub(super) fn refused_for(&self, by: &[SessionId]) {
+    pub(super) fn note_blocked_by(&self, by: &[SessionId]) {
         self.recalls.blockers.send_replace(by.to_vec());
     }
 
     /// Records the end of another session's delegation; resumes proposing after the last blocker.
-    pub(super) fn other_released(&self, session: SessionId) {
+    pub(super) fn note_other_released(&self, session: SessionId) {
         let was_last = self.recalls.blockers.send_if_modified(|sessions| {
             let was_any = !sessions.is_empty();
             sessions.retain(|other| *other != session);
@@ -309,7 +309,7 @@ impl Delegations {
 
     /// Recalls a delegation again and again, until it has ended.
     async fn recall_until_ended(&self, node: NodeId, delegation: &Delegation) {
-        let _awaited = self.recalls.await_holder(node);
+        let _awaited = self.recalls.list_as_awaited(node);
         while self.is_still_held(delegation) {
             let deadline = Instant::now() + RECALL_TIMEOUT;
             let recall = self.recall(node, delegation, RecallKind::Return, deadline);

@@ -56,7 +56,7 @@ pub enum DatabaseHealth {
 /// Judges the database by the marker files of earlier runs: Suspect if raftd died by a signal, and
 /// Broken if it did so again while verifying the database.  Updates the markers, so that the next
 /// start can tell a crash during that verification.
-pub fn found(dir: &Path) -> io::Result<DatabaseHealth> {
+pub fn assess_and_update_markers(dir: &Path) -> io::Result<DatabaseHealth> {
     wait_for_space(dir)?;
     match (dir.join(FAULT).exists(), dir.join(READING).exists()) {
         (false, false) => Ok(DatabaseHealth::Good),

@@ -73,7 +73,7 @@ impl Store {
 
 /// Whether a peer's forced recovery has excluded this node.  If this node has a forced recovery of
 /// its own pending, removes that marker instead and returns false.
-pub fn is_expelled(dir: &Path) -> io::Result<bool> {
+pub fn load_or_clear_expulsion(dir: &Path) -> io::Result<bool> {
     let is_expelled = dir.join(EXPELLED).try_exists()?;
     if is_expelled && dir.join(NAME).exists() {
         remove_file(dir.join(EXPELLED))?;

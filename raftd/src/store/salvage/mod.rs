@@ -153,7 +153,7 @@ fn build(
     }
     database.copy_to(&Meta::open(&stage.meta(), opts.map_size)?)?;
     let open = || database.open_copy(&stage.meta(), opts.map_size);
-    let last = replay::trial(open()?, &log, &database);
+    let last = replay::last_applicable_entry(open()?, &log, &database);
 
     let meta = &open()?;
     let data = Data::open(&files, opts.open_files, log.indirect.clone()).map_err(at(&files))?;
@@ -213,7 +213,7 @@ fn read_log(dir: &Path) -> Result<(&'static str, DamagedLog), StoreError> {
 }
 
 /// The last entry whose effects a resync may have put into the backing files; u64::MAX if unknown.
-fn resynced(dir: &Path) -> u64 {
+fn last_resynced_index(dir: &Path) -> u64 {
     match Resync::load(dir) {
         Ok(None) => 0,
         Ok(Some(Resync::Complete(upto) | Resync::Upto(upto))) => upto,
@@ -291,7 +291,7 @@ impl<'a> Salvage<'a> {
             resync_history::exists(dir)
                 || database::has_records(&dir.join("meta.new")).unwrap_or(true)
         };
-        let resynced = match resynced(dir) {
+        let resynced = match last_resynced_index(dir) {
             // A node that only waits for a peer has none of its data.
             u64::MAX if !has_copied() => 0,
             upto => upto,
@@ -345,7 +345,7 @@ impl<'a> Salvage<'a> {
                 Subject::Name(dir, name) => [&path(dir), &b"/"[..], name].concat(),
                 Subject::Other(text) => text.clone().into_bytes(),
             };
-            format!("{}: {what}\n", visible(&path))
+            format!("{}: {what}\n", escape_name(&path))
         };
         let lines: BTreeSet<String> = self.notes.iter().map(line).collect();
         lines.into_iter().collect()
@@ -353,7 +353,7 @@ impl<'a> Salvage<'a> {
 }
 
 /// A name as text, with escapes for all that is not printable.
-fn visible(name: &[u8]) -> String {
+fn escape_name(name: &[u8]) -> String {
     let mut text = String::new();
     for chunk in name.utf8_chunks() {
         for c in chunk.valid().chars() {

@@ -26,7 +26,9 @@ use super::database::Database;
 use super::install::{self, Stage, STAGED_META};
 use super::overlay::{DataOverlay, PayloadId};
 use super::replay::{self, Step};
-use super::{describe_journals, describe_log, next, read_log, resynced, visible, Salvage};
+use super::{
+    describe_journals, describe_log, escape_name, last_resynced_index, next, read_log, Salvage,
+};
 use crate::env::file::fs::File;
 use crate::env::file::{inodes, Disk, Flock};
 use crate::fs::fsck::{self, Notes, Subject};
@@ -95,7 +97,7 @@ impl OfflineStore {
             Some(name) => Meta::open_read_only(&dir.join(name)),
             None => database.open_copy(&dir.join(STAGED_META), MAP_SIZE),
         };
-        let last = replay::trial(open()?, &log, &database);
+        let last = replay::last_applicable_entry(open()?, &log, &database);
 
         let mut meta = open()?;
         let mut overlay = DataOverlay::default();
@@ -108,7 +110,7 @@ impl OfflineStore {
         let data = data.map_err(|e| format!("data: {}", reason(&e)))?;
         let mut salvage = Salvage::new(dir, &meta, &data, &log, &database, last);
         let ahead_upto = salvage.resynced;
-        let is_mixed = resynced(dir) >= next(last).max(1);
+        let is_mixed = last_resynced_index(dir) >= next(last).max(1);
         let is_lossy = is_mixed || !salvage.is_complete;
         if is_lossy && !keep_going {
             let cause = if salvage.is_complete {
@@ -152,8 +154,8 @@ impl OfflineStore {
             if in_place.is_none() && !is_for_snapshot {
                 let repaired = database.add_strays(&meta, &mut salvage.notes);
                 let hidden = repaired.and_then(|()| fsck::snapshots::remove_all(&meta));
-                salvage.dead.extend(hidden.map_err(no_scratch)?);
-                salvage.repair().map_err(no_scratch)?;
+                salvage.dead.extend(hidden.map_err(explain_copy_failure)?);
+                salvage.repair().map_err(explain_copy_failure)?;
             }
             salvage.note_lost_entries(next(last));
             losses += &format!("database: {database}\n");
@@ -214,7 +216,7 @@ fn check_journals(dir: &Path, keep_going: bool) -> Outcome<String> {
     }
     let mut losses = describe_journals(&found.unreadable);
     for name in found.lost_files() {
-        let name = visible(name.as_os_str().as_encoded_bytes());
+        let name = escape_name(name.as_os_str().as_encoded_bytes());
         losses += &format!("data directory: {name}: lost in a power cut: dfsd -s restores it\n");
     }
     Ok(losses)
@@ -272,19 +274,20 @@ impl Scratch<'_> {
 
     /// Copies a database of format 1, in the current format.  False if there is no such database.
     fn convert(&mut self) -> Outcome<bool> {
-        self.create().map_err(no_scratch)?;
+        self.create().map_err(explain_copy_failure)?;
         let old = self.dir.join("meta");
         let new = self.dir.join(STAGED_META);
         match migrate::convert(&old, &new) {
-            Err(e) if !e.is_damage() => Err(no_scratch(e)),
+            Err(e) if !e.is_damage() => Err(explain_copy_failure(e)),
             converted => Ok(converted?),
         }
     }
 
     fn copy(&mut self, database: &Database) -> Outcome<()> {
-        self.create().map_err(no_scratch)?;
-        let copy = Meta::open(&self.dir.join(STAGED_META), MAP_SIZE).map_err(no_scratch)?;
-        database.copy_to(&copy).map_err(no_scratch)
+        self.create().map_err(explain_copy_failure)?;
+        let copy =
+            Meta::open(&self.dir.join(STAGED_META), MAP_SIZE).map_err(explain_copy_failure)?;
+        database.copy_to(&copy).map_err(explain_copy_failure)
     }
 }
 
@@ -296,7 +299,7 @@ impl Drop for Scratch<'_> {
 }
 
 /// Turns a failure to write the temporary copy of the database into advice for the administrator.
-fn no_scratch(e: impl Display) -> Box<dyn Error> {
+fn explain_copy_failure(e: impl Display) -> Box<dyn Error> {
     let advice = "copy the directory to a writable file system with free space, and export that";
     format!(
         "cannot convert or repair the metadata: {}: {advice}",

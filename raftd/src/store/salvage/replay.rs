@@ -69,7 +69,11 @@ fn apply(
 
 /// The last entry that can be applied to `database`, which `meta` contains.  An entry that fails is
 /// half applied, so this first pass discards its changes.
-pub fn trial(mut meta: Meta, log: &DamagedLog, database: &Database) -> Option<LogId> {
+pub fn last_applicable_entry(
+    mut meta: Meta,
+    log: &DamagedLog,
+    database: &Database,
+) -> Option<LogId> {
     meta.set_lost(database.lost().clone());
     let indexes = next(database.position)..next(database.last_replayable);
     let applied = indexes.map_while(|index| apply(&meta, log, index, |_| Ok(())).ok());

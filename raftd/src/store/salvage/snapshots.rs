@@ -26,7 +26,7 @@
 use super::database::Database;
 use super::files::backing_files;
 use super::install::Stage;
-use super::{resynced, Salvage};
+use super::{last_resynced_index, Salvage};
 use crate::env::file::is_unreadable;
 use crate::fs::extent::{Bitmap, EXTENT_BLOCKS, EXTENT_BYTES};
 use crate::fs::fsck::snapshots::{self, Damage};
@@ -84,7 +84,7 @@ impl Salvage<'_> {
         if removed.is_none() {
             self.dead.extend(snapshots::remove_all(self.meta)?);
         }
-        let is_certain = self.is_complete && resynced(dir) < next;
+        let is_certain = self.is_complete && last_resynced_index(dir) < next;
         all.retain(|it| !it.is_dropped && it.kind != SnapshotKind::Temporary);
         for snapshot in all {
             let remark = match &removed {
