@@ -210,6 +210,31 @@ pub async fn run(consensus: Consensus, health: Arc<Health>, started: Instant) {
     watch(&consensus, &health).await;
 }
 
+/// The period in which this node's state digest differs from the majority's.
+#[derive(Default)]
+struct Divergence {
+    since: Option<Instant>,
+    is_recomputed: bool,
+}
+
+impl Divergence {
+    /// Recomputes the state digest from the records once it has differed for `RECOMPUTE_AFTER`, in
+    /// case only the digest was wrong.  Apply pauses meanwhile, so the leader does not do this.
+    fn recompute_if_due(&mut self, consensus: &Consensus, has_diverged: bool, now: Instant) {
+        self.since = has_diverged.then_some(self.since.unwrap_or(now));
+        self.is_recomputed &= has_diverged;
+        let is_due = self
+            .since
+            .is_some_and(|since| now.duration_since(since) >= RECOMPUTE_AFTER);
+        if is_due && !self.is_recomputed && !consensus.raft.is_leader() {
+            if let Err(e) = block_in_place(|| consensus.store.meta().recompute_digest()) {
+                log_warn!(e, "state digest");
+            }
+            self.is_recomputed = true;
+        }
+    }
+}
+
 /// Checks periodically whether this node is fit to lead, and tells the peers and `health`.  An
 /// unfit node transfers leadership and declines elections, provided that there is a leader and a
 /// healthy voter.  A node whose state digest differs from the majority's recomputes it once.
@@ -221,8 +246,7 @@ async fn watch(consensus: &Consensus, health: &Health) {
     let mut unhealthy_at = None;
     let mut transferred_at = None;
     let mut logged = Vec::new();
-    let mut diverged_at = None;
-    let mut is_recomputed = false;
+    let mut divergence = Divergence::default();
     let mut last_leading = Instant::now();
     let mut latency = Latency::new(frame::traffic(), last_leading);
     loop {
@@ -279,11 +303,11 @@ async fn watch(consensus: &Consensus, health: &Health) {
         let is_eligible = !declines && !defers;
         health.update_candidacy(raft, |candidacy| candidacy.is_eligible = is_eligible);
         log_declining(&mut logged, declines, cause);
-        let again = transferred_at.is_none_or(|at| now.duration_since(at) >= TRANSFER_RETRY);
+        let may_transfer = transferred_at.is_none_or(|at| now.duration_since(at) >= TRANSFER_RETRY);
         let term = consensus.metrics().current_term;
         let is_stalled = is_log_full || lag >= STALLED_AFTER || store.alarm().is_some();
         let is_transferring = consensus.leases.began_transfer(term);
-        if declines && again && raft.is_leader() {
+        if declines && may_transfer && raft.is_leader() {
             transferred_at = Some(now);
             // An unhealthy data node would only transfer leadership back to the witness.
             let to = if cause == Some(WITNESS) && !is_transferring {
@@ -292,21 +316,11 @@ async fn watch(consensus: &Consensus, health: &Health) {
                 Target::Any
             };
             transfer_leadership(consensus, to).await;
-        } else if is_stalled && again && raft.is_leader() && !store.is_witness() {
+        } else if is_stalled && may_transfer && raft.is_leader() && !store.is_witness() {
             transfer_to_witness(consensus).await;
             transferred_at = Some(Instant::now());
         }
-        diverged_at = has_diverged.then_some(diverged_at.unwrap_or(now));
-        is_recomputed &= has_diverged;
-        let is_due = diverged_at.is_some_and(|since| now.duration_since(since) >= RECOMPUTE_AFTER);
-        if is_due && !is_recomputed && !raft.is_leader() {
-            // Recompute the digest from the records, in case only the digest was wrong.  Apply
-            // pauses meanwhile, so the leader does not do this.
-            if let Err(e) = block_in_place(|| store.meta().recompute_digest()) {
-                log_warn!(e, "state digest");
-            }
-            is_recomputed = true;
-        }
+        divergence.recompute_if_due(consensus, has_diverged, now);
         tick(POLL_INTERVAL).await;
     }
 }

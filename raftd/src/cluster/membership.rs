@@ -136,12 +136,21 @@ pub fn can_spare(consensus: &Consensus, node: NodeId) -> bool {
     2 * complete.len() > others.len() && complete.iter().any(|id| !is_witness(id))
 }
 
-/// Changes the Raft membership.  With `retain`, removed voters stay as learners.
+/// What becomes of the voters that a change of the Raft membership removes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum RemovedVoters {
+    /// They become learners, and so still receive the log.
+    Stay,
+    Leave,
+}
+
+/// Changes the Raft membership.
 pub async fn change_membership(
     consensus: &Consensus,
     change: ChangeMembers<NodeId, PeerNode>,
-    retain: bool,
+    removed: RemovedVoters,
 ) -> Result<(), String> {
+    let retain = removed == RemovedVoters::Stay;
     let changed = consensus.raft.change_membership(change, retain).await;
     changed.map(drop).map_err(|e| e.to_string())
 }

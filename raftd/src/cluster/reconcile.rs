@@ -20,7 +20,7 @@
 
 use super::membership::{
     can_spare, change_membership, commit, has_locks, is_caught_up, is_departing, is_member,
-    is_voter, member_table, own_addr, rejoins_as, POLL_INTERVAL, TIMEOUT,
+    is_voter, member_table, own_addr, rejoins_as, RemovedVoters, POLL_INTERVAL, TIMEOUT,
 };
 use super::version::{lacks_identity, new_identity, next_cluster_version};
 use super::{pins, rekey, replace};
@@ -172,7 +172,7 @@ async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), 
     if config.get_joint_config().len() > 1 {
         // A leader of an earlier release failed during joint consensus, which openraft now skips
         // for the change of one voter.  An empty change completes it.
-        return change_membership(consensus, AddVoterIds([].into()), true).await;
+        return change_membership(consensus, AddVoterIds([].into()), RemovedVoters::Stay).await;
     }
     if let Some(version) = next_cluster_version(consensus) {
         commit(consensus, Op::SetClusterVersion(version)).await?;
@@ -262,13 +262,12 @@ async fn converge(consensus: &Consensus, node: NodeId, role: MemberRole) -> Resu
                 consensus.transfer_leadership().await;
                 return Ok(());
             }
-            // With `true` the node stays a learner, and so still receives the log.
-            change_membership(consensus, RemoveVoters([node].into()), true).await?;
+            change_membership(consensus, RemoveVoters([node].into()), RemovedVoters::Stay).await?;
             log_info!("node {node}: no longer a voter");
         }
         Leaving | Removed if is_member && !may_stop_replicating_to(consensus, &m, node) => {}
         Leaving | Removed if is_member => {
-            change_membership(consensus, RemoveNodes([node].into()), false).await?;
+            change_membership(consensus, RemoveNodes([node].into()), RemovedVoters::Leave).await?;
         }
         Leaving if has_locks(consensus, node) => {
             return Err(format!("node {node}: waiting for its locks to expire"));
@@ -286,7 +285,8 @@ async fn converge(consensus: &Consensus, node: NodeId, role: MemberRole) -> Resu
         Voter | Witness if !is_voter => {
             let has_slot = m.membership_config.voter_ids().count() < VOTERS_MAX;
             if has_slot && is_caught_up(consensus, node) {
-                change_membership(consensus, AddVoterIds([node].into()), false).await?;
+                change_membership(consensus, AddVoterIds([node].into()), RemovedVoters::Leave)
+                    .await?;
                 log_info!("node {node}: promoted to voter");
             }
         }

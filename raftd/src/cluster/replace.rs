@@ -24,7 +24,7 @@
 //! resync, and is then promoted.  The leader takes the steps, from reconcile.rs.
 
 use super::membership::{
-    self, change_membership, commit, is_member, is_voter, POLL_INTERVAL, TIMEOUT,
+    self, change_membership, commit, is_member, is_voter, RemovedVoters, POLL_INTERVAL, TIMEOUT,
 };
 use crate::env::clock::{sleep, Instant};
 use crate::fs::member;
@@ -70,7 +70,7 @@ pub async fn advance(
     let member = member::get(&consensus.store.meta().read(), node);
     let role = member.ok().flatten().map(|member| member.role);
     let is_learner = role == Some(MemberRole::Learner);
-    let change = |change| change_membership(consensus, change, false);
+    let change = |change| change_membership(consensus, change, RemovedVoters::Leave);
     let step = match step {
         ReplaceStep::Leaving if is_voter && node == consensus.id() => ReplaceStep::Alive,
         // `is_up` is from the last periodic ping, and the node may have stopped since.

@@ -27,7 +27,7 @@ use super::op::{Class, Command, Op};
 use super::superblock::{self, Superblock};
 use super::{absence, delegation, lock, minfree, revoked, session, trim};
 use crate::meta::versioned::RawAccess;
-use crate::meta::{MetaResult, WriteView};
+use crate::meta::{MetaResult, View, WriteView};
 use common::fs::{Cred, FsError, InodeNo, SessionId, Time, S_IFDIR};
 use common::transaction::Abort;
 
@@ -133,25 +133,23 @@ fn execute_once(
         InodeSet::modified(tx, &cmd.op)?
     };
     // The session's delegation: one in force, or a revoked one that still covers the operation.
-    let under = own.as_ref().or_else(|| {
+    let covering = own.as_ref().or_else(|| {
         let own = revoked.iter().find(|d| d.session == origin.session);
         own.filter(|d| d.scope.covers(&changed))
     });
     let is_acknowledged = acknowledged_under.is_some();
-    if is_acknowledged && acknowledged_under != under.map(|d| d.since) {
+    if is_acknowledged && acknowledged_under != covering.map(|d| d.since) {
         return delegation::abort(tx, origin.session);
     }
     // Later acknowledged operations may depend on one that fencing refuses.
     if is_acknowledged && session.fenced && lock::may_be_displaced(tx, origin.session)? {
         return delegation::abort(tx, origin.session);
     }
-    let is_current = under.is_some() && delegation::uses_current_rules(tx)?;
+    let has_current_rules = covering.is_some() && delegation::uses_current_rules(tx)?;
     // An ordinary operation, while other sessions have delegations.
     let is_concurrent = !is_acknowledged && !others.is_empty();
     if is_concurrent {
-        let touched = InodeSet::touched(tx, &cmd.op)?;
-        let conflicts = |d: &mut Delegation| d.is_global() || d.scope.intersects(&touched);
-        let blockers: Vec<Delegation> = others.extract_if(.., conflicts).collect();
+        let blockers = take_blockers(tx, &cmd.op, &mut others)?;
         if !blockers.is_empty() {
             return delegation::block(tx, origin.session, &blockers);
         }
@@ -170,8 +168,8 @@ fn execute_once(
         session.fenced = lock::has_lost(tx, origin.session)?;
     }
     let options = ExecOptions {
-        partial_holder: under
-            .filter(|d| !d.is_global() && (is_acknowledged || !is_current))
+        partial_holder: covering
+            .filter(|d| !d.is_global() && (is_acknowledged || !has_current_rules))
             .map(|d| d.session),
         is_acknowledged,
         is_speculative: false,
@@ -183,22 +181,38 @@ fn execute_once(
         return delegation::block(tx, origin.session, &others);
     }
     // The prediction was wrong, and later acknowledged operations may depend on it.
-    if is_acknowledged && is_current && outcome.is_err() {
+    if is_acknowledged && has_current_rules && outcome.is_err() {
         return delegation::abort(tx, origin.session);
     }
     if !revoked.is_empty() && !matches!(outcome, Err(_) | Ok(Reply::Aborted(_))) {
         // Where the paths of a transaction lead is certain only once it has been executed.
         if matches!(cmd.op.describe(), Class::ByPath(_)) {
-            changed = InodeSet::of(effects.changes.iter().filter_map(|change| match change {
-                Change::Inode { ino, .. } => Some(*ino),
-                _ => None,
-            }));
+            changed = changed_inodes(&effects);
         }
         revoked::conflict(tx, origin.session, &changed)?;
     }
     session.fenced &= cmd.op != Op::ResetLocks;
     session::record(tx, origin, session, &outcome)?;
     Ok((Verdict::Done(outcome), effects))
+}
+
+/// Removes from `others` the delegations that include an inode of `op`, and returns them.
+fn take_blockers(
+    v: &View<'_>,
+    op: &Op,
+    others: &mut Vec<Delegation>,
+) -> MetaResult<Vec<Delegation>> {
+    let touched = InodeSet::touched(v, op)?;
+    let conflicts = |d: &mut Delegation| d.is_global() || d.scope.intersects(&touched);
+    Ok(others.extract_if(.., conflicts).collect())
+}
+
+/// The inodes whose attributes or data an executed operation has changed.
+fn changed_inodes(effects: &Effects) -> InodeSet {
+    InodeSet::of(effects.changes.iter().filter_map(|change| match change {
+        Change::Inode { ino, .. } => Some(*ino),
+        _ => None,
+    }))
 }
 
 /// The error of a failed operation, or of the failed step of a transaction.

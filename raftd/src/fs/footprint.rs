@@ -23,32 +23,41 @@ use crate::meta::{MetaResult, View};
 use common::edit::{Edit, Part};
 use common::fs::InodeNo;
 
+/// Which inodes the move of a directory counts as touching.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum DirMove {
+    /// All inodes, because any of them may be beneath the directory.
+    TouchesAll,
+    /// Only those that the rename refers to.
+    TouchesEntries,
+}
+
 impl InodeSet {
     /// The inodes that `op` would change in the state `v`, or on which its result depends.  Quota
     /// changes and snapshots touch all inodes.  So does moving a directory: that changes the path
     /// of everything beneath it, and a file does not record its directory.
     pub fn touched(v: &View<'_>, op: &Op) -> MetaResult<InodeSet> {
-        InodeSet::collect(v, op, true)
+        InodeSet::collect(v, op, DirMove::TouchesAll)
     }
 
     /// The inodes that `op` would change or depend on, without those beneath a directory that it
     /// moves.  The caller must allow for an earlier move changing where a transaction's paths lead.
     pub fn touched_directly(v: &View<'_>, op: &Op) -> MetaResult<InodeSet> {
-        InodeSet::collect(v, op, false)
+        InodeSet::collect(v, op, DirMove::TouchesEntries)
     }
 
-    /// The inodes that `op` would change or depend on.  With `with_subtrees`, moving a directory
-    /// touches all inodes.  A transaction therefore need not include the directories further up its
-    /// paths: only such a move can change where a path leads.
-    fn collect(v: &View<'_>, op: &Op, with_subtrees: bool) -> MetaResult<InodeSet> {
+    /// The inodes that `op` would change or depend on.  A transaction need not include the
+    /// directories further up its paths: only the move of a directory can change where a path
+    /// leads, and with `DirMove::TouchesAll` that conflicts with everything.
+    fn collect(v: &View<'_>, op: &Op, dir_move: DirMove) -> MetaResult<InodeSet> {
         let transaction = match op.describe() {
             Class::ByPath(transaction) => transaction,
             Class::Global => return Ok(InodeSet::all()),
-            _ => return InodeSet::edited(v, op.edit(), with_subtrees),
+            _ => return InodeSet::edited(v, op.edit(), dir_move),
         };
         let mut touched = InodeSet::default();
         for edit in step_edits(v, transaction)? {
-            touched.add(&InodeSet::edited(v, edit, with_subtrees)?);
+            touched.add(&InodeSet::edited(v, edit, dir_move)?);
         }
         for condition in &transaction.conditions {
             let place = locate(v, &condition.path)?;
@@ -60,15 +69,14 @@ impl InodeSet {
 
     /// Only the inodes that `op` would modify directly in the state `v`.  Not for a transaction.
     pub fn modified(v: &View<'_>, op: &Op) -> MetaResult<InodeSet> {
-        InodeSet::edited(v, op.edit(), false)
+        InodeSet::edited(v, op.edit(), DirMove::TouchesEntries)
     }
 
-    /// The inodes that `edit` gives by number, and those that its names refer to.  With
-    /// `with_subtrees`, moving a directory yields all inodes, because any of them may be beneath
-    /// it.
-    fn edited(v: &View<'_>, edit: Edit, with_subtrees: bool) -> MetaResult<InodeSet> {
+    /// The inodes that `edit` gives by number, and those that its names refer to.
+    fn edited(v: &View<'_>, edit: Edit, dir_move: DirMove) -> MetaResult<InodeSet> {
         let named = named_entries(v, edit)?;
-        if with_subtrees && moved_entries(edit, named).any(|entry| entry.is_dir()) {
+        if dir_move == DirMove::TouchesAll && moved_entries(edit, named).any(|entry| entry.is_dir())
+        {
             return Ok(InodeSet::all());
         }
         let named = named.into_iter().flatten().map(|entry| entry.ino);

@@ -29,6 +29,7 @@ use super::effects::{Change, Member};
 use super::error::OpResult;
 use super::execution::Execution;
 use super::op::{Identity, ReplaceStep, TokenHash};
+use super::session::OrphanRelease;
 use super::{capacity, file_limit, overwrite, rekey, replace, session, token};
 use crate::meta::schema::{key, CLUSTER_VERSION, MEMBER, RECOVERY};
 use crate::meta::{decode, MetaResult, View};
@@ -229,7 +230,7 @@ impl Execution<'_, '_> {
     /// the ID `store`, is recorded as replaced, so that peers refuse it from now on.
     fn retire_member(&mut self, node: NodeId, store: u64) -> MetaResult<()> {
         // `false` leaves the release of its unlinked files to the background pass.
-        self.end_sessions(node, false)?;
+        self.end_sessions(node, OrphanRelease::InBackground)?;
         overwrite::set(self.tx, node, None)?;
         file_limit::set(self.tx, node, None)?;
         capacity::forget(self.tx, node)?;

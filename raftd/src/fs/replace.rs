@@ -27,6 +27,7 @@ use super::effects::Change;
 use super::error::OpResult;
 use super::execution::Execution;
 use super::op::ReplaceStep;
+use super::session::OrphanRelease;
 use crate::meta::schema::{key, REPLACEMENT};
 use crate::meta::{MetaResult, View, WriteView};
 use common::fs::{FsError, NodeId};
@@ -88,7 +89,7 @@ impl Execution<'_, '_> {
         if step == ReplaceStep::Joining {
             // The new data directory starts counting incarnations afresh, so its sessions could not
             // supersede the old ones.
-            self.end_sessions(node, false)?;
+            self.end_sessions(node, OrphanRelease::InBackground)?;
             self.revoke_tokens_of(node)?;
             self.notify(Change::StoreRetired { node, store });
         }

@@ -150,6 +150,13 @@ pub(super) fn reinstate(tx: &mut WriteView<'_>, session: SessionId) -> MetaResul
     Ok(())
 }
 
+/// When the unlinked files that an ended session has held open are released.
+#[derive(Clone, Copy)]
+pub(super) enum OrphanRelease {
+    InThisEntry,
+    InBackground,
+}
+
 impl Execution<'_, '_> {
     /// Starts a session and ends the node's earlier ones.  `nonce` increases with each raftd start.
     /// `release_now`, set only in older logs, releases their unlinked files here, not in the
@@ -173,7 +180,12 @@ impl Execution<'_, '_> {
                 fenced |= self.pass_losses(id)?;
             }
         }
-        self.end_sessions(node, release_now)?;
+        let release = if release_now {
+            OrphanRelease::InThisEntry
+        } else {
+            OrphanRelease::InBackground
+        };
+        self.end_sessions(node, release)?;
         let session = SessionRecord {
             node,
             nonce,
@@ -185,16 +197,14 @@ impl Execution<'_, '_> {
         put(self.tx, SessionId(self.index), &session)
     }
 
-    /// Ends all sessions of `node`.  The unlinked files that they held open are released in this
-    /// entry if `release_now` is set, and otherwise in the background.
-    pub(super) fn end_sessions(&mut self, node: NodeId, release_now: bool) -> MetaResult<()> {
+    /// Ends all sessions of `node`.
+    pub(super) fn end_sessions(&mut self, node: NodeId, release: OrphanRelease) -> MetaResult<()> {
         for (id, session) in sessions(self.tx)? {
             if session.node == node {
                 self.retire(id)?;
-                if release_now {
-                    self.release_all(id)?;
-                } else {
-                    self.restart_reaping()?;
+                match release {
+                    OrphanRelease::InThisEntry => self.release_all(id)?,
+                    OrphanRelease::InBackground => self.restart_reaping()?,
                 }
             }
         }

@@ -29,6 +29,13 @@ use futures_util::future::{join, FutureExt};
 use std::future::Future;
 use std::sync::Arc;
 
+/// Whether a lookup has passed a read barrier, after which any result is current.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Barrier {
+    Passed,
+    NotPassed,
+}
+
 impl Client {
     /// This node's read lease, under which mounts may cache names and permissions.
     pub(super) fn lease(&self) -> &Arc<HeldLease> {
@@ -89,28 +96,28 @@ impl Client {
         let served = async {
             // The lease does not cover a missing name.
             if self
-                .try_lookup(id, (parent, &name), false, deadline)
+                .try_lookup(id, (parent, &name), Barrier::NotPassed, deadline)
                 .await?
             {
                 return Ok(true);
             }
             self.unless_quorum_lost(self.pass_name_barrier(id, parent, &name, deadline))
                 .await?;
-            // `true`: the barrier has passed, so any result is current.
-            self.try_lookup(id, (parent, &name), true, deadline).await
+            self.try_lookup(id, (parent, &name), Barrier::Passed, deadline)
+                .await
         };
         if let Err(e) = served.await {
             self.reply(id, 0, Err(e));
         }
     }
 
-    /// Looks up a name, and replies if the result is known to be current: a read barrier has passed
-    /// (`has_barrier`), or the read lease covers it.  Returns whether it has replied.
+    /// Looks up a name, and replies if the result is known to be current: a read barrier has
+    /// passed, or the read lease covers it.  Returns whether it has replied.
     async fn try_lookup(
         &self,
         id: ReqId,
         (parent, name): (InodeNo, &[u8]),
-        has_barrier: bool,
+        barrier: Barrier,
         deadline: Instant,
     ) -> FsResult<bool> {
         let op = FsOp::Lookup {
@@ -129,7 +136,9 @@ impl Client {
             let access = self.to_inode_set([attr.ino]);
             self.lease().covers(&CacheScope { names, access }, applied)
         };
-        if !has_barrier && !matches!(&found, Ok(FsRep::Entry { attr, .. }) if is_covered(attr)) {
+        if barrier == Barrier::NotPassed
+            && !matches!(&found, Ok(FsRep::Entry { attr, .. }) if is_covered(attr))
+        {
             return Ok(false);
         }
         let index = seen.index(|| self.inodes_in_reply(&op, &found));

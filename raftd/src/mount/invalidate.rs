@@ -44,47 +44,57 @@ impl Mounts {
         }
         let all = self.kernel_clients();
         for change in &applied.changes {
-            match change {
-                Change::SessionEvicted { session } if self.proposer.session() == Some(*session) => {
-                    log_warnx!(
-                        "session: evicted as presumed dead: unlinked open files may be lost"
-                    );
-                    self.evicted.send_replace(true);
-                }
-                Change::SessionAbsent { session } if self.proposer.session() == Some(*session) => {
-                    self.absence.must_report.notify_one();
-                }
-                Change::ClusterVersion(_) if all.iter().any(|client| client.conf.dirty) => {
-                    self.absence.must_report.notify_one();
-                }
-                Change::GuardWanted { holder, ino, .. } => {
-                    self.note_guard_recall(*ino, *holder, applied.index);
-                }
-                Change::Miscounted => log_warnx!("metadata: a usage counter is wrong: recounting"),
-                Change::Recounted => log_info!("metadata: usage recounted"),
-                _ => {}
-            }
+            self.note_node_change(change, applied.index, &all);
             for client in &all {
                 client.queue_change(change, applied.index, from == Some(client.id));
             }
-            match change {
-                // The inode is not open here, so no close will release it.
-                Change::Orphan { ino } if !self.has_open(*ino) => self.queue_release(*ino),
-                Change::Staged { ino, session } if self.proposer.session() == Some(*session) => {
-                    self.assign_staged_file(*ino, from);
-                }
-                Change::Deleted { ino } => {
-                    self.orphans.lock().released.remove(ino);
-                    self.absence.given_up.lock().remove(ino);
-                }
-                _ => {}
-            }
+            self.track_unlinked(change, from);
         }
         for client in all {
             if from != Some(client.id) {
                 client.queue_dir_attrs(applied);
             }
             client.control.flush();
+        }
+    }
+
+    /// Handles a change at log `index` that concerns this node as a whole, such as the eviction of
+    /// its session.  `clients` are those that serve a kernel.
+    fn note_node_change(&self, change: &Change, index: u64, clients: &[Arc<Client>]) {
+        match change {
+            Change::SessionEvicted { session } if self.proposer.session() == Some(*session) => {
+                log_warnx!("session: evicted as presumed dead: unlinked open files may be lost");
+                self.evicted.send_replace(true);
+            }
+            Change::SessionAbsent { session } if self.proposer.session() == Some(*session) => {
+                self.absence.must_report.notify_one();
+            }
+            Change::ClusterVersion(_) if clients.iter().any(|client| client.conf.dirty) => {
+                self.absence.must_report.notify_one();
+            }
+            Change::GuardWanted { holder, ino, .. } => {
+                self.note_guard_recall(*ino, *holder, index);
+            }
+            Change::Miscounted => log_warnx!("metadata: a usage counter is wrong: recounting"),
+            Change::Recounted => log_info!("metadata: usage recounted"),
+            _ => {}
+        }
+    }
+
+    /// Releases, assigns or forgets the file without a name that `change` concerns, if any.  `from`
+    /// is the client that has proposed the change.
+    fn track_unlinked(&self, change: &Change, from: Option<ClientId>) {
+        match change {
+            // The inode is not open here, so no close will release it.
+            Change::Orphan { ino } if !self.has_open(*ino) => self.queue_release(*ino),
+            Change::Staged { ino, session } if self.proposer.session() == Some(*session) => {
+                self.assign_staged_file(*ino, from);
+            }
+            Change::Deleted { ino } => {
+                self.orphans.lock().released.remove(ino);
+                self.absence.given_up.lock().remove(ino);
+            }
+            _ => {}
         }
     }
 

@@ -87,21 +87,7 @@ impl Client {
         if self.is_under_lost_lock(&op) {
             return self.reply(id, 0, Err(FsError::Io));
         }
-        let overwrites = self.mounts.overwrites(&op);
-        let mut write = WriteFacts {
-            sync,
-            append: matches!(op, Op::Write { at, .. } if at.is_end()),
-            async_append: self.conf.async_append,
-            on_bulk: request.channel == ChannelKind::Bulk,
-            overwrites,
-            ..WriteFacts::default()
-        };
-        // These two facts can wait for the metadata, so they are read only if they matter.
-        if write.returns() != Returns::WhenApplied {
-            write.long_queue = matches!(op, Op::Write { ino, .. } if self.mounts.file_with_long_queue(ino).is_some());
-            write.needs_copy =
-                overwrites && !write.long_queue && self.mounts.needs_copy(&op, bulk.len());
-        }
+        let write = self.write_facts(&op, bulk.len(), request.channel, sync);
         let has_minfree = || matches!(minfree::get(&self.mounts.view()), Ok(Some(_)));
         let request = MutationRequest {
             id,
@@ -129,6 +115,27 @@ impl Client {
             released.await;
             block_in_place(|| client.mutate_now(request));
         });
+    }
+
+    /// Collects the facts that decide whether write(2) may return before `op` is applied.  Its
+    /// payload has `len` bytes, and `sync` says that the caller has asked for a synchronous write.
+    fn write_facts(&self, op: &Op, len: usize, channel: ChannelKind, sync: bool) -> WriteFacts {
+        let overwrites = self.mounts.overwrites(op);
+        let mut write = WriteFacts {
+            sync,
+            append: matches!(op, Op::Write { at, .. } if at.is_end()),
+            async_append: self.conf.async_append,
+            on_bulk: channel == ChannelKind::Bulk,
+            overwrites,
+            ..WriteFacts::default()
+        };
+        // These two facts can wait for the metadata, so they are read only if they matter.
+        if write.returns() != Returns::WhenApplied {
+            let has_long_queue = |ino| self.mounts.file_with_long_queue(ino).is_some();
+            write.long_queue = matches!(op, Op::Write { ino, .. } if has_long_queue(*ino));
+            write.needs_copy = overwrites && !write.long_queue && self.mounts.needs_copy(op, len);
+        }
+        write
     }
 
     /// Proposes a mutation, after recalling the conflicting delegations of other nodes.  With

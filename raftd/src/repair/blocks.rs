@@ -307,18 +307,11 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
     }
     // A BAD block is not new damage: a resync could not fetch it, or the code that marked it has
     // logged the cause.  The repair logs it only if no peer supplies it.
-    let recorded = |n: &usize| local.recorded.get(*n).copied();
-    let has_unfetched = local.suspect.iter().any(|n| recorded(n) == Some(BAD));
-    let is_mismatch = |n: &&usize| !matches!(recorded(n), Some(BAD | UNVERIFIED));
-    let mismatched = Vec::from_iter(local.suspect.iter().filter(is_mismatch));
-    if !mismatched.is_empty() && !is_replaying(store) {
-        // A block that a job wrote while it was being read only seemed corrupt.
-        let _paused = pause(store, ino).await?;
-        let written = store.damage.written(at);
-        if mismatched.iter().any(|n| !written.has(**n)) {
-            store.confirm_corrupt(at);
-        }
-    }
+    let has_unfetched = local
+        .suspect
+        .iter()
+        .any(|n| local.recorded.get(*n) == Some(&BAD));
+    confirm_mismatches(store, at, &local).await?;
     let extents = vec![ExtentRequest {
         ino,
         extent,
@@ -356,10 +349,7 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
         store.damage.note_pending_copy(at);
         return Ok(RepairOutcome::Retry);
     }
-    let is_witness = |id| consensus.peers.view(id).is_some_and(|peer| peer.is_witness);
-    let metrics = consensus.metrics();
-    let mut members = metrics.membership_config.nodes().map(|(id, _)| *id);
-    let have_all_answered = members.all(|id| answered.contains(&id) || is_witness(id));
+    let have_all_answered = includes_all_data_nodes(consensus, &answered);
     if have_all_answered && matches!(local.discard_corrupt_checksums(&replies), Ok(true)) {
         let paused = pause(store, ino).await?;
         for blocks in &replies {
@@ -379,12 +369,7 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
             return outcome;
         }
     }
-    // A peer that has yet to verify a block may have a good copy soon.
-    let mut states = replies
-        .iter()
-        .flat_map(|reply| reply.states.iter().flatten());
-    let is_pending = |state: &Block| matches!(state, Block::Corrupt(UNKNOWN | UNVERIFIED));
-    let is_final = have_all_answered && !states.any(is_pending);
+    let is_final = have_all_answered && !has_unverified_block(&replies);
     if has_unfetched && is_final && !is_copy(ino) && !is_replaying(store) {
         store.confirm_corrupt(at);
     } else if has_unfetched && is_overdue && store.damage.confirm(at) {
@@ -392,6 +377,40 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
     }
     store.damage.note_no_copy(at, is_final);
     Err(last)
+}
+
+/// Marks the extent as corrupt if a block of it fails its checksum, and neither a replay nor a
+/// concurrent write explains that.
+async fn confirm_mismatches(store: &Store, at: ExtentId, local: &LocalExtent) -> io::Result<()> {
+    let (ino, _) = at;
+    let is_mismatch = |n: &&usize| !matches!(local.recorded.get(**n), Some(&(BAD | UNVERIFIED)));
+    let mismatched = Vec::from_iter(local.suspect.iter().filter(is_mismatch));
+    if !mismatched.is_empty() && !is_replaying(store) {
+        // A block that a job wrote while it was being read only seemed corrupt.
+        let _paused = pause(store, ino).await?;
+        let written = store.damage.written(at);
+        if mismatched.iter().any(|n| !written.has(**n)) {
+            store.confirm_corrupt(at);
+        }
+    }
+    Ok(())
+}
+
+/// Whether `nodes` includes every member that stores file data.
+fn includes_all_data_nodes(consensus: &Consensus, nodes: &[NodeId]) -> bool {
+    let is_witness = |id| consensus.peers.view(id).is_some_and(|peer| peer.is_witness);
+    let metrics = consensus.metrics();
+    let mut members = metrics.membership_config.nodes().map(|(id, _)| *id);
+    members.all(|id| nodes.contains(&id) || is_witness(id))
+}
+
+/// Whether a peer has yet to verify one of the blocks in its reply, and so may soon have a good
+/// copy.
+fn has_unverified_block(replies: &[Blocks]) -> bool {
+    let mut states = replies
+        .iter()
+        .flat_map(|reply| reply.states.iter().flatten());
+    states.any(|state| matches!(state, Block::Corrupt(UNKNOWN | UNVERIFIED)))
 }
 
 /// Whether a repair may keep waiting for the entries that a copy from `node` needs.  Uncommitted

@@ -53,13 +53,10 @@ const PAUSE_SHARE: u32 = 10;
 /// Task: measures the local disk, more often while it fills, and proposes each change of capacity,
 /// disk pressure and limits.  A witness stores no file data, and reports nothing.
 pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) {
-    let node = consensus.id();
     if consensus.store.is_witness() {
         return;
     }
-    let mut reported = None;
-    let mut reported_files = None;
-    let mut proposed_pressure = None;
+    let mut reported = Reported::default();
     let dir = consensus.store.dir();
     let mut detector = PressureDetector::new(block_in_place(|| Baseline::load(dir)));
     if let Err(e) = block_in_place(|| consensus.store.find_holes()) {
@@ -97,53 +94,8 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
                 consensus.submit(op, FOREVER).await;
             }
         }
-        if let Some(mut disk) = disk {
-            // Prefer a proposal that is not applied yet: apply may be stalled.  Otherwise use the
-            // state, which a proposal of the previous raftd can still change.
-            let applied = capacity::has_disk_pressure(&consensus.store.meta().read(), node);
-            let applied = applied.unwrap_or(false);
-            let account = consensus.store.account();
-            if capacity::reported(&consensus.store.meta().read(), node).ok() == Some(reported) {
-                account.count_report(None);
-            }
-            let was_active = proposed_pressure.unwrap_or(applied);
-            let files = reported_files.unwrap_or(disk.files.nodes.get(&node).copied());
-            let lacks_inodes = has_inode_pressure(&disk, files, was_active);
-            let wait = detector.postpone_report(&disk, &consensus.store);
-            let active = detector.update_pressure(&disk, was_active) || lacks_inodes;
-            if let Some(last) = reported {
-                disk.discount_preallocation(last);
-                if let Some(growth) = wait {
-                    let bytes = disk.capacity.bytes.max(last.bytes.saturating_sub(growth));
-                    disk.capacity = Capacity { bytes, ..last };
-                }
-            }
-            let mut mark = (active != was_active).then_some(Op::DiskPressure { node, active });
-            let mut ops = Vec::new();
-            let Capacity { bytes, inodes } = disk.capacity;
-            // Report pressure before the capacity, and its end after it, so that the reduced
-            // capacity never limits the cluster.
-            ops.extend(mark.take_if(|_| active));
-            if let Some(limit) = disk
-                .next_file_limit(files)
-                .filter(|_| !lacks_inodes && wait.is_none())
-            {
-                reported_files = Some(limit);
-                ops.push(Op::FileLimit { node, limit });
-            }
-            let is_new = reported.map_or(wait.is_none(), |last| disk.is_worth_reporting(last));
-            if is_new && !disk.is_stalled {
-                reported = Some(disk.capacity);
-                account.count_report(Some(bytes));
-                ops.push(Op::Capacity {
-                    node,
-                    bytes,
-                    inodes,
-                });
-            }
-            ops.extend(mark);
-            proposed_pressure = Some(active).filter(|_| active != applied);
-            for op in ops {
+        if let Some(disk) = disk {
+            for op in reported.update(&consensus, &mut detector, disk) {
                 consensus.submit(op, FOREVER).await;
             }
             block_in_place(|| detector.save(dir));
@@ -156,6 +108,79 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
             Some(step) => drop(timeout(interval, until_written(&consensus, start + step)).await),
             None => tick(interval).await,
         }
+    }
+}
+
+/// What this raftd has last proposed about its disk.
+#[derive(Default)]
+struct Reported {
+    capacity: Option<Capacity>,
+    /// The limit on local files, which may be none; the outer None means no proposal yet.
+    file_limit: Option<Option<i64>>,
+    /// Whether there is disk pressure, for as long as the applied state says otherwise.
+    unapplied_pressure: Option<bool>,
+}
+
+impl Reported {
+    /// Returns the operations that report how `disk` has changed, and records them as proposed.
+    fn update(
+        &mut self,
+        consensus: &Consensus,
+        detector: &mut PressureDetector,
+        mut disk: Measurement,
+    ) -> Vec<Op> {
+        let node = consensus.id();
+        // Prefer a proposal that is not applied yet: apply may be stalled.  Otherwise use the
+        // state, which a proposal of the previous raftd can still change.
+        let applied = capacity::has_disk_pressure(&consensus.store.meta().read(), node);
+        let applied = applied.unwrap_or(false);
+        let account = consensus.store.account();
+        if capacity::reported(&consensus.store.meta().read(), node).ok() == Some(self.capacity) {
+            account.count_report(None);
+        }
+        let was_active = self.unapplied_pressure.unwrap_or(applied);
+        let files = self
+            .file_limit
+            .unwrap_or(disk.files.nodes.get(&node).copied());
+        let lacks_inodes = has_inode_pressure(&disk, files, was_active);
+        let postponed = detector.postpone_report(&disk, &consensus.store);
+        let active = detector.update_pressure(&disk, was_active) || lacks_inodes;
+        if let Some(last) = self.capacity {
+            disk.discount_preallocation(last);
+            if let Some(growth) = postponed {
+                let bytes = disk.capacity.bytes.max(last.bytes.saturating_sub(growth));
+                disk.capacity = Capacity { bytes, ..last };
+            }
+        }
+        let mut pressure_change =
+            (active != was_active).then_some(Op::DiskPressure { node, active });
+        let mut ops = Vec::new();
+        let Capacity { bytes, inodes } = disk.capacity;
+        // Report pressure before the capacity, and its end after it, so that the reduced
+        // capacity never limits the cluster.
+        ops.extend(pressure_change.take_if(|_| active));
+        if let Some(limit) = disk
+            .next_file_limit(files)
+            .filter(|_| !lacks_inodes && postponed.is_none())
+        {
+            self.file_limit = Some(limit);
+            ops.push(Op::FileLimit { node, limit });
+        }
+        let is_new = self
+            .capacity
+            .map_or(postponed.is_none(), |last| disk.is_worth_reporting(last));
+        if is_new && !disk.is_stalled {
+            self.capacity = Some(disk.capacity);
+            account.count_report(Some(bytes));
+            ops.push(Op::Capacity {
+                node,
+                bytes,
+                inodes,
+            });
+        }
+        ops.extend(pressure_change);
+        self.unapplied_pressure = Some(active).filter(|_| active != applied);
+        ops
     }
 }
 

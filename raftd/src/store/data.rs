@@ -311,7 +311,7 @@ impl Data {
     /// Frees a range that nothing reads any more, if the disk can punch holes.
     pub(super) fn free_range(&self, ino: InodeNo, range: Range<u64>) -> io::Result<()> {
         let guard = self.indirect.lock_file(ino);
-        let file = self.open_write(ino, false)?;
+        let file = self.open_write(ino)?;
         guard.save_ranges(&file, range.clone())?;
         punch(&file, range.start, range.end - range.start).unwrap_or(Ok(()))
     }
@@ -406,13 +406,13 @@ impl Data {
     pub fn truncate_all(&self, dead: &[InodeNo]) {
         for ino in dead {
             let guard = self.indirect.lock_file(*ino);
-            let _ = self.open_write(*ino, false).and_then(|f| guard.cut(&f, 0));
+            let _ = self.open_write(*ino).and_then(|f| guard.cut(&f, 0));
         }
     }
 
     /// Truncates the file to `size` if it is longer.  Returns the file, for the caller to sync.
     pub(super) fn trim(&self, guard: &FileGuard<'_>, ino: InodeNo, size: u64) -> io::Result<File> {
-        let file = self.open_write(ino, false)?;
+        let file = self.open_write(ino)?;
         if file.metadata()?.len() > size {
             guard.cut(&file, size)?;
         }
@@ -595,11 +595,11 @@ impl Data {
         let found = if is_new {
             Err(io::ErrorKind::NotFound.into())
         } else {
-            self.open_write(ino, false)
+            self.open_write(ino)
         };
         let file = match found {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                let file = self.open_write(ino, true)?;
+                let file = self.open_or_create(ino)?;
                 let mut files = self.files.lock();
                 files.dirty.dirs.insert(dir_of(ino));
                 files.unchecked += BLOCK;
@@ -625,12 +625,19 @@ impl Data {
         Some(open.file.clone())
     }
 
-    /// Opens a backing file for reading and writing.  `create` also restores a lost subdirectory.
-    fn open_write(&self, ino: InodeNo, create: bool) -> io::Result<File> {
+    /// Opens an existing backing file for reading and writing.
+    fn open_write(&self, ino: InodeNo) -> io::Result<File> {
         let mut options = OpenOptions::new();
-        options.read(true).write(true).create(create);
+        options.read(true).write(true);
+        open_retrying(&options, &self.path(ino))
+    }
+
+    /// Opens or creates a backing file for reading and writing.  Also restores a lost subdirectory.
+    fn open_or_create(&self, ino: InodeNo) -> io::Result<File> {
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true);
         match open_retrying(&options, &self.path(ino)) {
-            Err(e) if create && e.kind() == io::ErrorKind::NotFound => {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 Data::create(&self.dir)?;
                 open_retrying(&options, &self.path(ino))
             }

@@ -156,7 +156,7 @@ impl Data {
             let cached = self.cached(&mut self.files.lock(), *ino);
             let synced = match cached {
                 Some(file) => file.sync_data(),
-                None => self.open_write(*ino, false).and_then(|f| f.sync_data()),
+                None => self.open_write(*ino).and_then(|f| f.sync_data()),
             };
             // A file that has disappeared is repaired when it is next used.
             ignore_missing(synced).map_err(|e| with_context(outer_path(&self.path(*ino)), &e))?;
@@ -178,7 +178,7 @@ impl Data {
             ..DirtyFiles::default()
         })?;
         let path = self.path(checksums);
-        let file = self.open_write(checksums, false);
+        let file = self.open_write(checksums);
         ignore_missing(file.and_then(|file| inodes::protect(&self.dir, &[(&path, &file)])))
     }
 }
