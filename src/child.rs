@@ -173,7 +173,7 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
     }
 
     /// Where a mount can block path lookups (OpenBSD), sends the queued messages and waits until
-    /// the child reports that it is in its chroot (`proc::child_confined`).  Kills a late child.
+    /// the child reports that it is in its chroot (`proc::report_confined`).  Kills a late child.
     pub fn await_confinement(&mut self) -> Result<(), String> {
         while let Some(chan) = self.chan.as_ref().filter(|chan| chan.queued_bytes() > 0) {
             if !blocks_lookups() || !wait_for_child(chan.as_fd(), PollFlags::POLLOUT) {
@@ -184,7 +184,7 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
         if self
             .chan
             .as_ref()
-            .is_none_or(|chan| is_confined(chan.as_fd()))
+            .is_none_or(|chan| wait_until_confined(chan.as_fd()))
         {
             return Ok(());
         }
@@ -262,7 +262,7 @@ fn wait_for_child(socket: BorrowedFd<'_>, events: PollFlags) -> bool {
 
 /// Where a mount can block path lookups (OpenBSD), waits until a new child has made its last
 /// lookup, which it shows by writing to `socket` or by exiting.  Returns false if it is late.
-pub fn is_confined(socket: BorrowedFd<'_>) -> bool {
+pub fn wait_until_confined(socket: BorrowedFd<'_>) -> bool {
     !blocks_lookups() || wait_for_child(socket, PollFlags::POLLIN)
 }
 

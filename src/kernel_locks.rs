@@ -46,7 +46,7 @@
 //! | lookup | read, write; open and close in the mount | fused serves these; closes in a second thread |
 //! | sync, flush | read, write; sync, or ioctl on the raw disk | raftd waits at most for the periodic sync (raftd/src/env/file/inodes.rs) |
 //! | watchdog | sigaction, pledge, poll, recvmsg, close, getppid, nanosleep, syslog | sets its title in a second thread; takes the device out of its socket before it exits |
-//! | parent, from a death to the promotion | poll, waitpid, kill, fork, dup, close, syslog, calls on sockets, getfsstat without waiting | defers all paths (`Parent::may_look_up`); does not await the exec of a standby or hook |
+//! | parent, from a death to the promotion | poll, waitpid, kill, fork, dup, close, syslog, calls on sockets, getfsstat without waiting | defers all paths (`Parent::may_look_up_paths`); does not await the exec of a standby or hook |
 //!
 //! fused and the lookup process dump no core, since that would look up a path and hide their death.
 //!

@@ -15,7 +15,7 @@
 //! Inspects mount points, and attaches and detaches mounts.  A mounted point is never accessed, not
 //! even with stat(2), which would wait for its fused: the mount table says what is there.
 
-use crate::child::is_confined;
+use crate::child::wait_until_confined;
 use crate::covered::{self, Covered};
 use common::conf::Mount;
 use common::fs::IO_MAX;
@@ -63,7 +63,7 @@ fn top_mount(point: &Path) -> io::Result<Mounted> {
 }
 
 /// Returns the number of dfsd mounts stacked at the resolved `point`, without looking it up.
-pub fn stacked(point: &Path) -> io::Result<usize> {
+pub fn count_stacked(point: &Path) -> io::Result<usize> {
     let table = mount::mounts()?;
     let is_ours = |entry: &&MountEntry| entry.point == point && entry.fstype == FSTYPE;
     Ok(table.iter().filter(is_ours).count())
@@ -224,7 +224,7 @@ pub fn keep_calling_statfs(point: &Path) -> io::Result<OwnedFd> {
         }
     })?;
     // A late helper still works for a single mount.
-    is_confined(ours.as_fd());
+    wait_until_confined(ours.as_fd());
     Ok(ours)
 }
 

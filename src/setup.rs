@@ -40,7 +40,7 @@ const IDENTITY: &str = "identity";
 const WHEEL: u32 = 0;
 
 /// Binds the socket for peers.  raftd calls listen(2) when it is ready.
-pub fn listener(addr: SocketAddr) -> Result<OwnedFd, String> {
+pub fn bind_listener(addr: SocketAddr) -> Result<OwnedFd, String> {
     bind::tcp(addr).map_err(|e| format!("bind: {addr}: {}", reason(&e)))
 }
 
@@ -54,7 +54,7 @@ pub fn check_running(path: &Path) -> Result<(), String> {
 
 /// Creates the control socket, replacing a stale one.  It listens at once, so that an early client
 /// waits for raftd and a second dfsd detects the first.
-pub fn control_socket(conf: &Conf) -> Result<OwnedFd, String> {
+pub fn create_control_socket(conf: &Conf) -> Result<OwnedFd, String> {
     let path = conf.socket.as_path();
     check_running(path)?;
     let describe = |what: &str, e: io::Error| format!("{what}: {}: {}", path.display(), reason(&e));
@@ -82,19 +82,19 @@ pub fn set_socket_group(conf: &Conf) -> Result<(), String> {
 }
 
 /// The name that shared memory has for a moment, on a system where it is a file.
-fn scratch(conf: &Conf) -> PathBuf {
+fn scratch_path(conf: &Conf) -> PathBuf {
     let mut path = conf.socket.clone().into_os_string();
     path.push(".shm");
     path.into()
 }
 
 /// Creates the memory for raftd's journal or for the saved state of a mount.
-pub fn shared_memory(conf: &Conf) -> Result<OwnedFd, String> {
-    shared::create(&scratch(conf)).map_err(|e| format!("shared memory: {}", reason(&e)))
+pub fn create_shared_memory(conf: &Conf) -> Result<OwnedFd, String> {
+    shared::create(&scratch_path(conf)).map_err(|e| format!("shared memory: {}", reason(&e)))
 }
 
 /// Creates /var/empty, the chroot of fused, or checks that only root can put files there.
-pub fn empty_dir() -> Result<(), String> {
+pub fn prepare_empty_dir() -> Result<(), String> {
     match DirBuilder::new().mode(0o755).create(EMPTY) {
         Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(reason(&e)),
         _ => (),
@@ -107,7 +107,7 @@ pub fn empty_dir() -> Result<(), String> {
 }
 
 /// Creates the data directory, or checks that only raftd's user can access it.
-pub fn data_dir(path: &Path, user: User) -> Result<(), String> {
+pub fn prepare_data_dir(path: &Path, user: User) -> Result<(), String> {
     match DirBuilder::new().mode(0o700).create(path) {
         Ok(()) => return chown(path, Some(user.uid), Some(user.gid)).map_err(|e| reason(&e)),
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => (),
@@ -160,7 +160,7 @@ pub fn restrict(conf: &Conf, debug: bool) -> io::Result<()> {
     unveil(Path::new("/"), "r")?;
     // The socket is removed at exit.
     unveil(&conf.socket, "rwc")?;
-    unveil(&scratch(conf), "rwc")?;
+    unveil(&scratch_path(conf), "rwc")?;
     for device in [FUSE_DEVICE, "/dev/null"] {
         unveil(Path::new(device), "rw")?;
     }

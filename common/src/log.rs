@@ -94,7 +94,7 @@ impl State {
             let mut line = line.to_string();
             syslog::truncate(&mut line);
             if !syslog::write(priority, &line) {
-                self.limiter.lose(count, Instant::now());
+                self.limiter.count_lost(count, Instant::now());
             }
         }
         let is_error = matches!(priority, Priority::Crit | Priority::Err);
@@ -231,7 +231,7 @@ pub fn logit(priority: Priority, args: fmt::Arguments<'_>) {
 /// Logs a message unless its call site has repeated it too often.  For the logging macros.
 #[doc(hidden)]
 #[track_caller]
-pub fn limited(priority: Priority, args: fmt::Arguments<'_>) {
+pub fn log_limited(priority: Priority, args: fmt::Arguments<'_>) {
     log_line(Some(Location::caller()), priority, args);
 }
 
@@ -271,7 +271,7 @@ pub fn fatal(err: &dyn fmt::Display, args: fmt::Arguments<'_>) -> ! {
 #[doc(hidden)]
 #[track_caller]
 pub fn warn(err: &dyn fmt::Display, args: fmt::Arguments<'_>) {
-    limited(Priority::Err, format_args!("{args}: {}", reason(err)))
+    log_limited(Priority::Err, format_args!("{args}: {}", reason(err)))
 }
 
 /// `fatal!(err, "what")`: logs `what: err` and exits 1.
@@ -294,12 +294,12 @@ macro_rules! log_warn {
 
 #[macro_export]
 macro_rules! log_warnx {
-    ($($arg:tt)+) => { $crate::log::limited($crate::log::Priority::Err, format_args!($($arg)+)) };
+    ($($arg:tt)+) => { $crate::log::log_limited($crate::log::Priority::Err, format_args!($($arg)+)) };
 }
 
 #[macro_export]
 macro_rules! log_info {
-    ($($arg:tt)+) => { $crate::log::limited($crate::log::Priority::Info, format_args!($($arg)+)) };
+    ($($arg:tt)+) => { $crate::log::log_limited($crate::log::Priority::Info, format_args!($($arg)+)) };
 }
 
 /// Evaluates its arguments only when verbose.

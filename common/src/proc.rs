@@ -18,7 +18,7 @@
 //! | -------------------------------- | ---------------------------------------------- |
 //! | socketpair, `spawn`              | `child_init`: log, descriptor 3, signals       |
 //! | sends configuration, descriptors | `drop_privileges`: chroot, groups, gid, uid    |
-//! | on OpenBSD, waits for the child  | `child_confined`                               |
+//! | on OpenBSD, waits for the child  | `report_confined`                              |
 //! | sends Startup; its loop, `reap`  | title, pledge, `child_ready`, its loop         |
 //! | closes the channel               | sees the end of descriptor 3, and exits        |
 
@@ -125,7 +125,7 @@ pub fn child_init(name: &'static str, debug: bool, verbose: bool) -> OwnedFd {
 
 /// Tells the parent that this child will look up no more paths outside its chroot, by sending the
 /// version frame.  Until Startup arrives, it may be a standby (src/parent/standby.rs).
-pub fn child_confined<Tx: Message, Rx: Message>(channel: &mut Imsgbuf<Tx, Rx>) {
+pub fn report_confined<Tx: Message, Rx: Message>(channel: &mut Imsgbuf<Tx, Rx>) {
     if crate::sys::mount::blocks_lookups() {
         title::set("standby");
     }
@@ -150,7 +150,7 @@ pub fn setproctitle(text: &str) {
 }
 
 /// Prefixes an error with the name of the call that failed.
-fn call<T>(name: &str, result: io::Result<T>) -> Result<T, String> {
+fn call_error<T>(name: &str, result: io::Result<T>) -> Result<T, String> {
     result.map_err(|err| format!("{name}: {}", crate::log::reason(&err)))
 }
 
@@ -159,7 +159,7 @@ pub fn check_privileges() -> Result<User, String> {
     if !privilege::is_root() {
         return Err("need root privileges".into());
     }
-    let user = call("getpwnam", privilege::user(DFSD_USER))?;
+    let user = call_error("getpwnam", privilege::user(DFSD_USER))?;
     user.ok_or_else(|| format!("unknown user {DFSD_USER}"))
 }
 
@@ -169,11 +169,11 @@ pub fn drop_privileges(dir: &Path, allow_unprivileged: bool) -> Result<(), Strin
     if allow_unprivileged && !privilege::is_root() {
         crate::log_warnx!("need root privileges: running without chroot or change of user");
         let chdir = format!("chdir: {}", dir.display());
-        return call(&chdir, std::env::set_current_dir(dir));
+        return call_error(&chdir, std::env::set_current_dir(dir));
     }
     let user = check_privileges()?;
     let chroot = format!("chroot: {}", dir.display());
-    call(&chroot, privilege::chroot(dir))?;
-    call("setresuid", privilege::become_user(user))?;
-    call("no_new_privs", privilege::no_new_privs())
+    call_error(&chroot, privilege::chroot(dir))?;
+    call_error("setresuid", privilege::become_user(user))?;
+    call_error("no_new_privs", privilege::no_new_privs())
 }

@@ -119,7 +119,7 @@ use crate::util::{linger, spawn};
 use common::imsg::Imsgbuf;
 use common::log::{exit, use_timer_thread};
 use common::msg::{FusedToParent, PARENT_FRAME_MAX};
-use common::proc::{child_confined, child_init, child_ready, drop_privileges, setproctitle};
+use common::proc::{child_init, child_ready, drop_privileges, report_confined, setproctitle};
 use common::sys::pending::Processes;
 use common::sys::pledge::pledge_child;
 use common::sys::rlimit::{disable_blocking_core_dumps, raise_nofile};
@@ -212,7 +212,7 @@ fn main() {
     }
     let mut parent = Imsgbuf::new(fd, PARENT_FRAME_MAX);
     parent.allow_fdpass();
-    child_confined(&mut parent);
+    report_confined(&mut parent);
     let (mut orders, parent) = parent.into_split();
     let setup = parent::receive(&mut orders);
     let parent = ParentSender::new(parent);

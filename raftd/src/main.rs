@@ -85,7 +85,7 @@ fn main() {
         drive::start(&conf.data);
     }
     confine(&conf.data);
-    proc::child_confined(&mut channel);
+    proc::report_confined(&mut channel);
     let startup = parent::startup(&mut channel);
     proc::setproctitle("raft engine");
     pledge();

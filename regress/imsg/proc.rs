@@ -161,7 +161,7 @@ fn child(args: &[String]) {
         match arg.split_once('=').unwrap_or((arg, "")) {
             ("title", title) => proc::setproctitle(title),
             ("daemon", _) => daemon::daemon().unwrap(),
-            ("serving", _) => daemon::serving().unwrap(),
+            ("serving", _) => daemon::report_started().unwrap(),
             ("drop", dir) => drop_privileges(Path::new(dir), &mut report),
             ("become", dir) => become_nobody(Path::new(dir), &mut report),
             ("pledge", promises) => pledge(promises, &mut report),

@@ -115,7 +115,7 @@ fn main() {
             ..options.attach
         })
     };
-    match action(&mut connection, &req) {
+    match request_change(&mut connection, &req) {
         Ok(CtlResult::Ok) => (),
         // For mount(8), a mount that is already attached is a success.
         Ok(result @ CtlResult::AlreadyMounted) if options.spec.is_some() => {
@@ -301,7 +301,7 @@ fn show(connection: &mut Connection, with_summary: bool) -> Result<Status, ImsgE
 }
 
 /// Sends a mount or unmount request, and waits for its result.
-fn action(connection: &mut Connection, req: &CtlReq) -> Result<CtlResult, ImsgError> {
+fn request_change(connection: &mut Connection, req: &CtlReq) -> Result<CtlResult, ImsgError> {
     send(connection, req)?;
     loop {
         if let CtlRep::Result(result) = recv(connection)? {

@@ -129,7 +129,7 @@ impl Parent {
     /// Whether there is a raftd that new hook processes can serve.
     fn may_start_hooks(&self) -> bool {
         let has_raftd = self.restart.is_none() && self.is_raftd_running();
-        self.stop == Stop::No && has_raftd && self.may_look_up()
+        self.stop == Stop::No && has_raftd && self.may_look_up_paths()
     }
 
     /// Brings the processes in line with the configuration.  Unchanged hooks are left alone.

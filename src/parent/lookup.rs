@@ -15,7 +15,7 @@
 //! Starts the lookup process of each fused (src/lookup.rs), and on Linux starts it again when it
 //! dies.  On OpenBSD fused cannot serve without it and exits, and the successor gets a new one.
 
-use crate::child::{channel_pair, is_confined, Fused, Starting};
+use crate::child::{channel_pair, wait_until_confined, Fused, Starting};
 use crate::lookup::FLAG;
 use common::conf::Mount;
 use common::log::reason;
@@ -68,7 +68,9 @@ fn connect((starting, socket): (Starting, OwnedFd), fused: &mut Fused) -> Result
     let pid = starting.pid();
     let mut socket = File::from(socket);
     starting.wait()?;
-    if LOSES_PARENTS && !(is_confined(socket.as_fd()) && socket.read_exact(&mut [0]).is_ok()) {
+    if LOSES_PARENTS
+        && !(wait_until_confined(socket.as_fd()) && socket.read_exact(&mut [0]).is_ok())
+    {
         return Err("the lookup process did not start".into());
     }
     fused.send(ParentToFused::LookupFd, Some(socket.into()));

@@ -194,8 +194,9 @@ impl Parent {
         if running.is_none() {
             setup::check_running(&conf.socket)?;
         }
-        setup::empty_dir().map_err(|e| format!("{EMPTY}: {e}"))?;
-        setup::data_dir(&conf.data, user).map_err(|e| format!("{}: {e}", conf.data.display()))?;
+        setup::prepare_empty_dir().map_err(|e| format!("{EMPTY}: {e}"))?;
+        setup::prepare_data_dir(&conf.data, user)
+            .map_err(|e| format!("{}: {e}", conf.data.display()))?;
         // After dfsctl restart, one bad mount point must not end the other mounts.
         for m in conf.mounts.iter().filter(|m| m.auto && inherited.is_none()) {
             let checked = mount::create(&m.point).and_then(|()| mount::check(&m.point));
@@ -205,16 +206,18 @@ impl Parent {
         let secret = read_secret(&options, &conf)?;
         let (old_raftd, control) = running.unzip();
         // A running raftd still has the address.
-        let listener = old_raftd.is_none().then(|| setup::listener(conf.listen));
+        let listener = old_raftd
+            .is_none()
+            .then(|| setup::bind_listener(conf.listen));
         let listener = listener.transpose()?;
         let control = match control {
             Some(control) => setup::set_socket_group(&conf).map(|()| control)?,
-            None => setup::control_socket(&conf)?,
+            None => setup::create_control_socket(&conf)?,
         };
         // On OpenBSD this needs the socket's directory, for which bind has the clearer error.
         let journal = match inherited.as_ref().filter(|i| i.has_same_store(&conf)) {
             Some(inherited) => dup(&inherited.journal)?,
-            None => setup::shared_memory(&conf)?,
+            None => setup::create_shared_memory(&conf)?,
         };
         setup::restrict(&conf, options.debug).map_err(|e| format!("unveil: {}", reason(&e)))?;
 
@@ -264,7 +267,7 @@ impl Parent {
         let replaced = inherited.map_or(Vec::new(), |inherited| parent.adopt(inherited));
         match listener {
             Some(listener) => parent.send_startup(listener)?,
-            None => parent.settle(Exec::Done),
+            None => parent.enter_settle_phase(Exec::Done),
         }
         parent.resume_mounts();
         let is_wanted = |m: &&Mount| {
@@ -310,7 +313,7 @@ impl Parent {
     fn report_started(&mut self) {
         if self.starter_waits && self.ready && !self.mounts.values().any(Slot::is_starting) {
             self.starter_waits = false;
-            if let Err(e) = daemon::serving() {
+            if let Err(e) = daemon::report_started() {
                 log_warn!(e, "stderr");
             }
         }

@@ -64,7 +64,7 @@ impl Parent {
         let dead_below = if mount::detaches_dead() {
             0
         } else {
-            mount::stacked(&resolved).unwrap_or(0)
+            mount::count_stacked(&resolved).unwrap_or(0)
         };
         let started = self.attach(&m, device);
         let slot = self.mounts.entry(id).or_insert_with(|| Slot::new(&m.point));
@@ -101,7 +101,7 @@ impl Parent {
             Some(device) => device,
             None => fuse_open().map_err(context("FUSE device"))?,
         };
-        let saved_state = setup::shared_memory(&self.conf)?;
+        let saved_state = setup::create_shared_memory(&self.conf)?;
         let server = await_start(spawn(m, self.options.debug)?)?;
         let cluster = match self.conf.cluster.as_str() {
             "" => UNNAMED,
@@ -198,9 +198,9 @@ impl Parent {
             }
             State::Paused(session) => {
                 drop(session);
-                self.mount_stopped(id, remount);
+                self.finish_stop(id, remount);
             }
-            State::Lost { .. } => self.mount_stopped(id, remount),
+            State::Lost { .. } => self.finish_stop(id, remount),
             State::Detached | State::Stopping(_) => self.forget_removed(id),
         }
     }
@@ -232,14 +232,14 @@ impl Parent {
     pub fn finish_stop_if_done(&mut self, id: MountId) {
         if let Some(State::Stopping(stop)) = self.mounts.get(&id).map(|slot| &slot.state) {
             if stop.fused.is_none() && stop.unmount.is_none() {
-                self.mount_stopped(id, stop.remount);
+                self.finish_stop(id, stop.remount);
             }
         }
     }
 
     /// Completes a stop after fused has exited: unmounts, unless the dead mount must stay, answers
     /// waiting clients, and remounts if asked.  Then starts the mounts that waited for this one.
-    fn mount_stopped(&mut self, id: MountId, remount: bool) {
+    fn finish_stop(&mut self, id: MountId, remount: bool) {
         let Some(slot) = self.mounts.get_mut(&id) else {
             return;
         };
@@ -297,7 +297,7 @@ impl Parent {
     pub fn mount_timers(&mut self, now: Instant) {
         let is_due = |slot: &Slot| slot.deadline().is_some_and(|at| at <= now);
         for id in self.mount_ids(is_due) {
-            let must_wait = self.restart.is_some() || !self.may_look_up();
+            let must_wait = self.restart.is_some() || !self.may_look_up_paths();
             let Some(slot) = self.mounts.get_mut(&id) else {
                 continue;
             };
@@ -328,7 +328,7 @@ impl Parent {
                 }
             }
         }
-        if self.may_look_up() {
+        if self.may_look_up_paths() {
             self.mounts.values_mut().for_each(Slot::reserve_device);
         }
     }

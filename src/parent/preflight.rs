@@ -60,7 +60,7 @@ fn check(options: &Options, conf: &Conf, in_use: &InUse) -> Result<(), String> {
     }
     let user = proc::check_privileges()?;
     check_kernel()?;
-    setup::empty_dir().map_err(|e| format!("{EMPTY}: {e}"))?;
+    setup::prepare_empty_dir().map_err(|e| format!("{EMPTY}: {e}"))?;
     check_listen(conf.listen, in_use.listen)?;
     read_secret(options, conf)?;
     for program in ["raftd", "fused"] {
@@ -68,7 +68,8 @@ fn check(options: &Options, conf: &Conf, in_use: &InUse) -> Result<(), String> {
         check_version(&libexec::path(program, options.debug), &release)?;
     }
     let is_new = !conf.data.exists();
-    setup::data_dir(&conf.data, user).map_err(|e| format!("{}: {e}", conf.data.display()))?;
+    setup::prepare_data_dir(&conf.data, user)
+        .map_err(|e| format!("{}: {e}", conf.data.display()))?;
     let checked = check_data_dir(conf, &libexec::path("raftd", options.debug));
     if is_new {
         // The directory was created only for this check.

@@ -238,7 +238,7 @@ fn report(failures: Vec<String>) -> Option<String> {
 /// Says why a reload cannot apply `new`, and what can.  A restart or a start applies all changes,
 /// so the most dangerous one decides.
 fn obstacle(old: &Conf, new: &Conf) -> Option<String> {
-    let what = needs_restart(old, new)?;
+    let what = changed_fixed_statement(old, new)?;
     let is_static = |conf: &Conf| conf.node != NodeId(0);
     // The parent must not access a mount.
     let is_local = || !old.mounts.iter().any(|m| new.data.starts_with(&m.point));
@@ -269,7 +269,7 @@ fn obstacle(old: &Conf, new: &Conf) -> Option<String> {
 }
 
 /// Returns the first changed statement that cannot change while dfsd runs.
-fn needs_restart(old: &Conf, new: &Conf) -> Option<&'static str> {
+fn changed_fixed_statement(old: &Conf, new: &Conf) -> Option<&'static str> {
     // A reload applies the fields that are ignored here.
     #[rustfmt::skip]
     let Conf {

@@ -175,7 +175,7 @@ impl Parent {
 
     /// Starts the next raftd, and forgets the clients of the previous one and what it was told.
     fn respawn_raftd(&mut self) -> Result<(), String> {
-        let listener = setup::listener(self.conf.listen)?;
+        let listener = setup::bind_listener(self.conf.listen)?;
         log_info!("raftd: restarting");
         self.raftd = self.next_raftd()?;
         let since = Instant::now();

@@ -130,12 +130,12 @@ impl Parent {
         self.answer(client, CtlResult::Ok);
         log_info!("restarting");
         self.close_hooks();
-        self.settle(exec);
+        self.enter_settle_phase(exec);
     }
 
     /// Enters the first phase of a restart, which waits for the hooks to exit and for mounts to
     /// finish starting or stopping.  `exec` says when the installed dfsd is executed.
-    pub fn settle(&mut self, exec: Exec) {
+    pub fn enter_settle_phase(&mut self, exec: Exec) {
         let until = Instant::now() + SETTLE_LIMIT;
         self.restart = Some(Restart::Settle { until });
         self.exec = exec;
@@ -214,7 +214,7 @@ impl Parent {
         }
         match self.exec {
             Exec::Done if self.is_raftd_down() => self.restart = None,
-            Exec::Done if self.may_look_up() => {
+            Exec::Done if self.may_look_up_paths() => {
                 self.exec = Exec::Last;
                 self.start_added();
             }

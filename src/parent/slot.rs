@@ -251,7 +251,7 @@ impl Slot {
     /// Whether its mount is in the mount table, above any older dead ones.  An unreadable table
     /// counts as yes, so that the next mount logs the error.
     pub fn is_in_table(&self) -> bool {
-        mount::stacked(&self.resolved).map_or(true, |count| count > self.dead_below)
+        mount::count_stacked(&self.resolved).map_or(true, |count| count > self.dead_below)
     }
 
     pub fn is_paused(&self) -> bool {
@@ -346,7 +346,7 @@ impl Slot {
 
     /// Logs that the mount is detached, and whether a dead mount remains at its mount point.
     pub fn log_detached(&self) {
-        let left = match mount::stacked(&self.resolved) {
+        let left = match mount::count_stacked(&self.resolved) {
             Ok(1..) => ", but a dead mount is left there",
             _ => "",
         };

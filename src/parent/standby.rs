@@ -65,7 +65,7 @@ impl Parent {
     /// Whether the parent may now do work that looks up paths and could be put off.  Where a mount
     /// can block lookups (OpenBSD), that needs all mounts to be served and no restart to be
     /// running.
-    pub fn may_look_up(&self) -> bool {
+    pub fn may_look_up_paths(&self) -> bool {
         self.has_servers() && (!blocks_lookups() || self.restart.is_none())
     }
 
@@ -133,7 +133,7 @@ impl Parent {
     pub fn standby_deadline(&self) -> Option<Instant> {
         let is_missing =
             self.standby_raftd.is_none() || self.mounts.values().any(Slot::lacks_standby);
-        let is_wanted = blocks_lookups() && self.stop == Stop::No && self.may_look_up();
+        let is_wanted = blocks_lookups() && self.stop == Stop::No && self.may_look_up_paths();
         (is_missing && is_wanted).then_some(self.standby_at)
     }
 

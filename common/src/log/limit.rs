@@ -124,7 +124,7 @@ impl Limiter {
     }
 
     /// Counts messages that could not be written.
-    pub fn lose(&mut self, count: u64, now: Instant) {
+    pub fn count_lost(&mut self, count: u64, now: Instant) {
         self.lost += count;
         self.schedule(now);
     }

@@ -19,7 +19,7 @@
 //!   original process         dfsd, the parent          raftd, fused
 //!     reads <-- pipe ---------- stderr ----------------- stderr
 //!     copies it to its stderr   fatal errors, warnings   fatal errors, warnings
-//!     exits 0  <-- NUL -------- serving()
+//!     exits 0  <-- NUL -------- report_started()
 //!     exits 1  <-- EOF -------- all have exited
 //! ```
 //!
@@ -97,7 +97,7 @@ fn watch(mut from: File) -> i32 {
 }
 
 /// Tells the foreground process that startup has succeeded, by a NUL on the stderr pipe.
-pub fn serving() -> io::Result<()> {
+pub fn report_started() -> io::Result<()> {
     // The original process may have timed out and exited.
     let _ = io::stderr().write_all(&[0]);
     release_stderr()

@@ -73,7 +73,7 @@ extern "C" fn handler(signal: c_int) {
 }
 
 /// Installs, once, a handler of `SIGNALS` that creates `fault` or `no_space` and exits with `code`.
-pub fn note(fault: &Path, no_space: &Path, code: c_int) -> io::Result<()> {
+pub fn install_handler(fault: &Path, no_space: &Path, code: c_int) -> io::Result<()> {
     let name = |path: &Path| CString::new(path.as_os_str().as_bytes());
     let note = Note {
         fault: name(fault)?,
@@ -92,6 +92,6 @@ pub fn note(fault: &Path, no_space: &Path, code: c_int) -> io::Result<()> {
 }
 
 /// Restores the default action for `SIGNALS`, which kills the process.
-pub fn die() -> io::Result<()> {
+pub fn restore_default_action() -> io::Result<()> {
     SIGNALS.into_iter().try_for_each(signal::default)
 }

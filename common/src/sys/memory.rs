@@ -81,7 +81,10 @@ mod os {
         if file.seek(SeekFrom::Start(0)).is_err() || file.read_to_string(&mut text).is_err() {
             return;
         }
-        for (start, end) in text.lines().filter_map(|line| shared(line, path)) {
+        for (start, end) in text
+            .lines()
+            .filter_map(|line| parse_shared_mapping(line, path))
+        {
             // SAFETY: the kernel has just listed the range as a shared file mapping, and it stays
             // one, because LMDB unmaps only when it is closed.  Dropping its pages does not change
             // their contents: the next access maps them again.
@@ -93,7 +96,7 @@ mod os {
 
     /// Parses a line "START-END rw-s OFFSET DEVICE INODE PATH".  Returns the address range if it is
     /// a shared mapping of a file whose name ends in `path`.
-    fn shared(line: &str, path: &str) -> Option<(usize, usize)> {
+    fn parse_shared_mapping(line: &str, path: &str) -> Option<(usize, usize)> {
         let mut fields = line.split_whitespace();
         let (start, end) = fields.next()?.split_once('-')?;
         let is_shared = fields.next()?.ends_with('s');
@@ -110,11 +113,20 @@ mod os {
         #[test]
         fn parses_shared_mappings() {
             let map = "7f00-7f10 r--s 00000000 fe:00 42   /db/meta/data.mdb";
-            assert_eq!(shared(map, "/meta/data.mdb"), Some((0x7f00, 0x7f10)));
-            assert_eq!(shared(map, "/meta/lock.mdb"), None);
-            assert_eq!(shared(&map.replace("r--s", "r--p"), "/data.mdb"), None);
-            assert_eq!(shared("7f00-7f10 rw-p 00000000 00:00 0", "0"), None);
-            assert_eq!(shared("", "/data.mdb"), None);
+            assert_eq!(
+                parse_shared_mapping(map, "/meta/data.mdb"),
+                Some((0x7f00, 0x7f10))
+            );
+            assert_eq!(parse_shared_mapping(map, "/meta/lock.mdb"), None);
+            assert_eq!(
+                parse_shared_mapping(&map.replace("r--s", "r--p"), "/data.mdb"),
+                None
+            );
+            assert_eq!(
+                parse_shared_mapping("7f00-7f10 rw-p 00000000 00:00 0", "0"),
+                None
+            );
+            assert_eq!(parse_shared_mapping("", "/data.mdb"), None);
         }
     }
 }

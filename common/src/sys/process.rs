@@ -85,7 +85,7 @@ pub fn begin_spawn(
         0 => unsafe { child(&fds, path.as_ptr(), ptrs.as_ptr()) },
         pid => Pid::from_raw(pid),
     };
-    new_child.started(name, pid.as_raw());
+    new_child.relay_child(name, pid.as_raw());
     Ok(PendingExec { pid, report })
 }
 
@@ -108,11 +108,11 @@ pub fn fork_call(stdin: Option<OwnedFd>, call: impl FnOnce() -> c_int) -> io::Re
                 libc::fcntl(LOG_FD, libc::F_SETFD, libc::FD_CLOEXEC);
                 let log = log.map(|_| OwnedFd::from_raw_fd(LOG_FD));
                 closefrom(LOG_FD + 1);
-                syslog::forked(log);
+                syslog::reopen_after_fork(log);
                 libc::_exit(call())
             }
             pid => {
-                new_child.started(None, pid);
+                new_child.relay_child(None, pid);
                 Ok(pid)
             }
         }

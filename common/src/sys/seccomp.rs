@@ -265,12 +265,15 @@ impl Promised {
             }
             // Not in pledge(2).  With O_PATH, the kernel ignores the flags that read or write.
             "opath" => {
-                return self.add_if(libc::SYS_openat, &[bits(2, libc::O_PATH, libc::O_PATH)]);
+                return self.add_if(
+                    libc::SYS_openat,
+                    &[arg_bits_equal(2, libc::O_PATH, libc::O_PATH)],
+                );
             }
             // Not in pledge(2).  Signal 0 only tells whether a thread exists, and a pidfd is of no
             // use without the calls that take one.
             "holders" => {
-                self.add_if(libc::SYS_tgkill, &[is(2, 0)])?;
+                self.add_if(libc::SYS_tgkill, &[arg_equals(2, 0)])?;
                 &[libc::SYS_pidfd_open]
             }
             "wpath" => {
@@ -296,23 +299,23 @@ impl Promised {
     /// and no signals to other processes.
     fn add_stdio(&mut self) -> io::Result<()> {
         for call in [libc::SYS_mmap, libc::SYS_mprotect] {
-            self.add_if(call, &[bits(2, libc::PROT_EXEC, 0)])?;
+            self.add_if(call, &[arg_bits_equal(2, libc::PROT_EXEC, 0)])?;
         }
         let thread = libc::CLONE_THREAD;
-        self.add_if(libc::SYS_clone, &[bits(0, thread, thread)])?;
+        self.add_if(libc::SYS_clone, &[arg_bits_equal(0, thread, thread)])?;
         let own = std::process::id();
-        self.add_if(libc::SYS_tgkill, &[is(0, own)])?;
+        self.add_if(libc::SYS_tgkill, &[arg_equals(0, own)])?;
         // Limits are read, never set.
         self.add_if(libc::SYS_prlimit64, &[(2, Qword, Eq, 0)])?;
         for option in [libc::PR_SET_NAME, libc::PR_SET_VMA] {
-            self.add_if(libc::SYS_prctl, &[is(0, option.unsigned_abs())])?;
+            self.add_if(libc::SYS_prctl, &[arg_equals(0, option.unsigned_abs())])?;
         }
         self.add_ioctls(&[libc::FIONBIO, libc::FIOCLEX])
     }
 
     fn add_ioctls(&mut self, requests: &[libc::Ioctl]) -> io::Result<()> {
         for &request in requests {
-            self.add_if(libc::SYS_ioctl, &[is(1, request as u32)])?;
+            self.add_if(libc::SYS_ioctl, &[arg_equals(1, request as u32)])?;
         }
         Ok(())
     }
@@ -320,8 +323,8 @@ impl Promised {
     /// Allows socket(2) for IPv4 and IPv6 stream sockets.
     fn add_tcp(&mut self) -> io::Result<()> {
         for family in [libc::AF_INET, libc::AF_INET6] {
-            let family = is(0, family.unsigned_abs());
-            let stream = bits(1, SOCKET_TYPE, libc::SOCK_STREAM);
+            let family = arg_equals(0, family.unsigned_abs());
+            let stream = arg_bits_equal(1, SOCKET_TYPE, libc::SOCK_STREAM);
             self.add_if(libc::SYS_socket, &[family, stream])?;
         }
         Ok(())
@@ -329,7 +332,7 @@ impl Promised {
 
     /// Allows openat(2) relative to `dir`, for reading only.
     fn open_below(&mut self, dir: BorrowedFd<'_>) -> io::Result<()> {
-        let dir = is(0, dir.as_raw_fd().unsigned_abs());
+        let dir = arg_equals(0, dir.as_raw_fd().unsigned_abs());
         self.add_if(libc::SYS_openat, &[dir, opens_for_reading(2)])
     }
 
@@ -351,12 +354,12 @@ impl Promised {
 type Condition = (u8, SeccompCmpArgLen, SeccompCmpOp, u64);
 
 /// The condition that argument number `arg` equals `value`.
-fn is(arg: u8, value: u32) -> Condition {
+fn arg_equals(arg: u8, value: u32) -> Condition {
     (arg, Dword, Eq, value.into())
 }
 
 /// The condition that argument number `arg`, masked with `mask`, equals `value`.
-fn bits(arg: u8, mask: c_int, value: c_int) -> Condition {
+fn arg_bits_equal(arg: u8, mask: c_int, value: c_int) -> Condition {
     let [mask, value] = [mask, value].map(|n| u64::from(n.unsigned_abs()));
     (arg, Dword, MaskedEq(mask), value)
 }
@@ -364,7 +367,7 @@ fn bits(arg: u8, mask: c_int, value: c_int) -> Condition {
 /// The condition that the open(2) flags in argument number `arg` cannot change a file.
 fn opens_for_reading(arg: u8) -> Condition {
     let write = libc::O_ACCMODE | libc::O_CREAT | libc::O_TRUNC;
-    bits(arg, write, libc::O_RDONLY)
+    arg_bits_equal(arg, write, libc::O_RDONLY)
 }
 
 #[cfg(test)]

@@ -206,7 +206,7 @@ impl NewChild {
     }
 
     /// In the parent: relays the child's lines under this `name`, or else under its own.
-    pub fn started(self, name: Option<&str>, pid: libc::pid_t) {
+    pub fn relay_child(self, name: Option<&str>, pid: libc::pid_t) {
         if let (Some(socket), Route::Parent(relay)) = (self.0, &mut *route()) {
             relay.add(name.unwrap_or(ident()), pid.unsigned_abs(), socket);
         }
@@ -214,7 +214,7 @@ impl NewChild {
 }
 
 /// In a forked child that has closed all inherited descriptors: logs through `fd` from now on.
-pub(super) fn forked(fd: Option<OwnedFd>) {
+pub(super) fn reopen_after_fork(fd: Option<OwnedFd>) {
     let _ = FORKED.set(());
     let mut route = route();
     let new = match (&*route, fd) {

@@ -82,7 +82,7 @@ impl Keys {
     }
 
     /// Consumes the waiting input, and tells whether it contains `key`.
-    pub fn was_pressed(&self, key: u8) -> bool {
+    pub fn read_key(&self, key: u8) -> bool {
         let stdin = io::stdin();
         let mut typed = [0; 256];
         let is_ready = poll::wait(stdin.as_fd(), PollFlags::POLLIN, Some(Duration::ZERO));

@@ -112,9 +112,9 @@ fn notify_inode(ops: &Ops, raw: &File, ino: InodeNo, inval: InodeInval) {
     let not_found = result.is_err_and(|e| e.kind() == io::ErrorKind::NotFound);
     let must_retry = not_found && ino != InodeNo::ROOT && ops.take_retry(ino);
     let deferred = ops.invalidations.inode_done(ino, inval, must_retry);
-    ops.notified(ino);
+    ops.note_inode_notified(ino);
     if !must_retry {
-        ops.file_notified(ino);
+        ops.note_file_notified(ino);
     }
     ops.resume_replies(deferred);
 }
@@ -140,8 +140,8 @@ fn notify_entry(ops: &Ops, raw: &File) {
         }
         EntryWork::Entry { parent, name, lost } => {
             let is_kept = ops.update_dentry(parent, &name, lost, drop_name, expire_name);
-            ops.name_notified(parent, &name, is_kept);
-            if ops.take_listed(parent) {
+            ops.note_name_notified(parent, &name, is_kept);
+            if ops.take_cached_listing(parent) {
                 // This drops the cached listing.  ENOENT only means that the kernel lacks the
                 // inode.
                 let _ = inval_inode(raw, parent, Some(0..u64::MAX));

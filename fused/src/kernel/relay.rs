@@ -211,7 +211,7 @@ impl Relay {
         let whole = start.get(..u32::from_ne_bytes(field(start, 0)) as usize);
         if let Some(request) = whole.filter(|_| opcode_of(start) != FUSE_WRITE) {
             if !self.direct.wait()(request, true) {
-                self.pass_on(request)
+                self.pass_to_fuser(request)
                     .unwrap_or_else(|e| fatal!(e, "FUSE device"));
             }
             return;
@@ -220,7 +220,7 @@ impl Relay {
     }
 
     /// Sends `request` to fuser.
-    fn pass_on(&self, request: &[u8]) -> io::Result<()> {
+    fn pass_to_fuser(&self, request: &[u8]) -> io::Result<()> {
         (&self.socket).write_all(request)
     }
 
@@ -240,7 +240,7 @@ impl Relay {
                 Err(e) if e.kind() == ErrorKind::Interrupted => continue,
                 Ok(0) | Err(_) if is_destroyed => break,
                 Err(e) if e.raw_os_error() == Some(libc::ENODEV) => {
-                    return self.pass_on(&destroy())
+                    return self.pass_to_fuser(&destroy_request())
                 }
                 Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
                 read => read?,
@@ -256,7 +256,7 @@ impl Relay {
             if !std::mem::take(&mut needs_init) && self.direct.wait()(request, false) {
                 continue;
             }
-            self.pass_on(request)?;
+            self.pass_to_fuser(request)?;
             // Wake the "flush" thread.  If the channel is full, a wakeup is already pending.
             let _ = passed_on.try_send(());
             match opcode_of(request) {
@@ -283,7 +283,7 @@ impl Relay {
 }
 
 /// A DESTROY that ends fuser's session, for a mount that is gone without one.
-fn destroy() -> Vec<u8> {
+fn destroy_request() -> Vec<u8> {
     let words: [u32; 10] = [40, FUSE_DESTROY, 1, 0, 0, 0, 0, 0, 0, 0];
     words.map(u32::to_ne_bytes).concat()
 }

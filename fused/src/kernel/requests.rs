@@ -143,7 +143,7 @@ impl Filesystem for Device {
         let caller = self.verified_caller(req);
         let fh = fh.map(|fh| Fh(fh.0));
         let reply = attr_reply(tag, reply);
-        let reply = self.mutation(req, Changed::inode(inode(ino)), reply);
+        let reply = self.interruptible_mutation(req, Changed::inode(inode(ino)), reply);
         if let Some(reply) = self.unless_fenced(req, reply) {
             self.ops.setattr(caller, inode(ino), fh, set, reply);
         }
@@ -172,7 +172,7 @@ impl Filesystem for Device {
         let at = dentry(parent, name);
         let reply = entry_reply(self.tag(req, parent, Class::Create), reply);
         let run = |reply| self.ops.mknod(caller, at, (mode, umask), rdev, reply);
-        self.once(req, Changed::name(at), reply, run);
+        self.mutate_at_most_once(req, Changed::name(at), reply, run);
     }
 
     fn mkdir(
@@ -190,7 +190,7 @@ impl Filesystem for Device {
         let mode = (S_IFDIR | mode & 0o7777, umask);
         let reply = entry_reply(self.tag(req, parent, Class::Create), reply);
         let run = |reply| self.ops.mkdir(caller, at, mode, reply);
-        self.once(req, Changed::name(at), reply, run);
+        self.mutate_at_most_once(req, Changed::name(at), reply, run);
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -198,7 +198,7 @@ impl Filesystem for Device {
         let at = dentry(parent, name);
         let reply = empty_reply(self.tag(req, parent, Class::Remove), reply);
         let run = |reply| self.ops.unlink(caller, at, reply);
-        self.once(req, Changed::name(at), reply, run);
+        self.mutate_at_most_once(req, Changed::name(at), reply, run);
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -206,7 +206,7 @@ impl Filesystem for Device {
         let at = dentry(parent, name);
         let reply = empty_reply(self.tag(req, parent, Class::Remove), reply);
         let run = |reply| self.ops.rmdir(caller, at, reply);
-        self.once(req, Changed::name(at), reply, run);
+        self.mutate_at_most_once(req, Changed::name(at), reply, run);
     }
 
     fn symlink(
@@ -223,7 +223,7 @@ impl Filesystem for Device {
         let target = target.as_os_str().as_bytes();
         let reply = entry_reply(self.tag(req, parent, Class::Create), reply);
         let run = |reply| self.ops.symlink(caller, at, target, reply);
-        self.once(req, Changed::name(at), reply, run);
+        self.mutate_at_most_once(req, Changed::name(at), reply, run);
     }
 
     fn rename(
@@ -243,7 +243,7 @@ impl Filesystem for Device {
         let caller = self.caller(req);
         let reply = empty_reply(tag, reply);
         let run = |reply| self.ops.rename(caller, from, to, flags.bits(), reply);
-        self.once(req, Changed::name(from).and_name(to), reply, run);
+        self.mutate_at_most_once(req, Changed::name(from).and_name(to), reply, run);
     }
 
     fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
@@ -251,7 +251,7 @@ impl Filesystem for Device {
         let at = dentry(parent, name);
         let reply = entry_reply(self.tag(req, parent, Class::Create), reply);
         let run = |reply| self.ops.link(caller, inode(ino), at, reply);
-        self.once(req, Changed::name(at), reply, run);
+        self.mutate_at_most_once(req, Changed::name(at), reply, run);
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill: bool, reply: ReplyOpen) {
@@ -265,7 +265,7 @@ impl Filesystem for Device {
             reply.opened(FileHandle(opened.fh.0), open_flags(&opened));
         });
         let caller = self.caller(req);
-        let reply = self.opening(req, ino, reply, move |ops, opened, id| {
+        let reply = self.publishing_reply(req, ino, reply, move |ops, opened, id| {
             ops.publish_handle(opened.fh, id, caller, flags.0);
         });
         let reply = self.ops.interruptible(call(req), reply);
@@ -367,7 +367,7 @@ impl Filesystem for Device {
                 reply.opened(FileHandle(fh.0), flags);
             },
         );
-        let reply = self.opening(req, ino, reply, move |ops, (fh, _), id| {
+        let reply = self.publishing_reply(req, ino, reply, move |ops, (fh, _), id| {
             ops.publish_dir_handle(inode(ino), *fh, id);
         });
         let reply = self.ops.interruptible_opendir(call(req), inode(ino), reply);
@@ -426,7 +426,7 @@ impl Filesystem for Device {
         let caller = self.verified_caller(req);
         let reply = empty_reply(tag, reply);
         let at = file_pos(ino, fh, offset);
-        let reply = self.mutation(req, Changed::inode(inode(ino)), reply);
+        let reply = self.interruptible_mutation(req, Changed::inode(inode(ino)), reply);
         if let Some(reply) = self.unless_fenced(req, reply) {
             self.ops.fallocate(caller, at, length, mode, reply);
         }
@@ -450,7 +450,7 @@ impl Filesystem for Device {
 
     fn fsyncdir(&self, req: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
         let tag = self.tag(req, ino, Class::Fsync);
-        let reply = self.mutation(req, Changed::default(), empty_reply(tag, reply));
+        let reply = self.interruptible_mutation(req, Changed::default(), empty_reply(tag, reply));
         self.ops.fsyncdir(self.cred(req), inode(ino), reply);
     }
 
@@ -560,7 +560,7 @@ impl Filesystem for Device {
         let ops = &self.ops;
         let reply = empty_reply(tag, reply);
         let run = |reply| ops.setxattr(caller, ino, name, value, flags, position, reply);
-        self.once(req, Changed::inode(ino), reply, run);
+        self.mutate_at_most_once(req, Changed::inode(ino), reply, run);
     }
 
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
@@ -590,7 +590,7 @@ impl Filesystem for Device {
         let name = name.as_bytes();
         let reply = empty_reply(tag, reply);
         let run = |reply| self.ops.removexattr(caller, inode(ino), name, reply);
-        self.once(req, Changed::inode(inode(ino)), reply, run);
+        self.mutate_at_most_once(req, Changed::inode(inode(ino)), reply, run);
     }
 
     fn create(
@@ -608,7 +608,7 @@ impl Filesystem for Device {
         let tag = self.tag(req, parent, Class::Create);
         let caller = self.creator(req, owner);
         let reply = create_reply(tag, reply);
-        let reply = self.opening(req, parent, reply, move |ops, (_, opened), id| {
+        let reply = self.publishing_reply(req, parent, reply, move |ops, (_, opened), id| {
             ops.publish_handle(opened.fh, id, caller, flags);
         });
         let at = dentry(parent, name);
@@ -643,7 +643,7 @@ impl Filesystem for Device {
         let tag = self.tag(req, parent, Class::Create);
         let caller = self.creator(req, owner);
         let reply = create_reply(tag, reply);
-        let reply = self.opening(req, parent, reply, move |ops, (_, opened), id| {
+        let reply = self.publishing_reply(req, parent, reply, move |ops, (_, opened), id| {
             ops.publish_handle(opened.fh, id, caller, flags);
         });
         let reply = self.ops.interruptible(call(req), reply);

@@ -67,7 +67,7 @@ impl State {
     /// Prepares `attr`, valid as of log `index`, for the kernel, and records that it was sent.  The
     /// TTL is zero if a newer change is known, if a remote change has suspended caching, if the
     /// inode is contended, on a `strict` mount, and on OpenBSD, where only fused caches attributes.
-    pub(super) fn attr_out(&mut self, mut attr: Attr, index: u64) -> AttrOut {
+    pub(super) fn prepare_attr(&mut self, mut attr: Attr, index: u64) -> AttrOut {
         let mut inode = self.inodes.get(attr.ino);
         let newest = inode.as_mut().is_none_or(|inode| {
             attr.size = inode.kernel_cache.newest_size(index, attr.size);
@@ -84,7 +84,9 @@ impl State {
         let leased = inode.as_ref().map_or(Ttl::ZERO, |inode| inode.ttl);
         let cacheable = match self.cache_mode {
             CacheMode::Kernel if self.strict => false,
-            CacheMode::Kernel => inode.is_some_and(|inode| inode.kernel_cache.send_attrs(stale)),
+            CacheMode::Kernel => {
+                inode.is_some_and(|inode| inode.kernel_cache.note_attrs_sent(stale))
+            }
             CacheMode::Fused => {
                 self.inodes.cache_attr(&attr, !stale && !self.strict);
                 false
@@ -102,8 +104,8 @@ impl State {
     }
 
     /// Records until when raftd's lease guarantees the permissions of `ino`, as stated in a
-    /// response.  Call it before the `attr_out` of that response, after which older attributes get
-    /// no TTL.
+    /// response.  Call it before the `prepare_attr` of that response, after which older attributes
+    /// get no TTL.
     pub(super) fn note_grant(&mut self, ino: InodeNo, as_of: AsOf) {
         if let Some(inode) = self.inodes.get(ino) {
             inode.ttl = inode.ttl.max(Ttl::until(as_of.cache.access));
@@ -119,11 +121,11 @@ impl State {
     }
 
     /// Prepares `attr` for a reply that counts as a lookup, and counts that lookup.
-    pub(super) fn attr_out_of_lookup(&mut self, attr: Attr, as_of: AsOf) -> AttrOut {
+    pub(super) fn prepare_lookup_attr(&mut self, attr: Attr, as_of: AsOf) -> AttrOut {
         // No GETATTR can be in flight for an inode that the kernel has yet to instantiate.
-        let was_known = self.inodes.looked_up_with(&attr);
+        let was_known = self.inodes.note_lookup_with(&attr);
         self.note_grant(attr.ino, as_of);
-        let out = self.attr_out(attr, as_of.index);
+        let out = self.prepare_attr(attr, as_of.index);
         if was_known {
             self.note_ttl(ANY_THREAD, &out);
         }
@@ -132,10 +134,10 @@ impl State {
 
     /// Prepares `attr` for the reply to a mutation, always with a zero TTL: Linux accepts such
     /// attributes even if the inode was invalidated in the meantime.
-    pub(super) fn attr_out_of_mutation(&mut self, attr: Attr, index: u64) -> AttrOut {
-        let out = self.attr_out(attr, index);
+    pub(super) fn prepare_mutation_attr(&mut self, attr: Attr, index: u64) -> AttrOut {
+        let out = self.prepare_attr(attr, index);
         if let Some(inode) = self.inodes.get(out.attr.ino) {
-            inode.kernel_cache.local_change(Instant::now());
+            inode.kernel_cache.note_local_change(Instant::now());
             inode.kernel_cache.clear_old_access();
         }
         AttrOut::uncached(out.attr)
@@ -151,7 +153,12 @@ impl State {
 
     /// Updates fused's caches after this mount has changed `ino` at log `index`; raftd sends no
     /// invalidation for that.  `attr` has the new attributes, if known.  Linux caches by itself.
-    pub(super) fn local_inode_change(&mut self, ino: InodeNo, attr: Option<&Attr>, index: u64) {
+    pub(super) fn note_local_inode_change(
+        &mut self,
+        ino: InodeNo,
+        attr: Option<&Attr>,
+        index: u64,
+    ) {
         self.inodes.clear_cache(ino, true);
         self.data.invalidate(ino);
         if self.cache_mode == CacheMode::Kernel {
@@ -160,13 +167,13 @@ impl State {
         let next = self.prune_changes();
         self.changes.record_inode(ino, index, next);
         if let Some(attr) = attr {
-            self.attr_out(attr.clone(), index);
+            self.prepare_attr(attr.clone(), index);
         }
     }
 
     /// Updates fused's caches after this mount's `op` was applied at log `index`.  `dirs` has the
     /// new attributes of the directories that it changed, for which the kernel asks next.
-    pub(super) fn local_mutation(&mut self, op: &FsOp, dirs: Vec<Attr>, index: u64) {
+    pub(super) fn note_local_mutation(&mut self, op: &FsOp, dirs: Vec<Attr>, index: u64) {
         self.drop_cached(op, index);
         self.attrs.note_mutation(op, index);
         for attr in dirs {
@@ -181,8 +188,8 @@ impl State {
     /// Keeps the attributes of a directory as of log `index`, for the next GETATTR.
     pub(super) fn cache_dir_attr(&mut self, attr: Attr, index: u64) {
         match self.cache_mode {
-            // Nothing is sent: `attr_out` is called because it fills fused's cache.
-            CacheMode::Fused => drop(self.attr_out(attr, index)),
+            // Nothing is sent: `prepare_attr` is called because it fills fused's cache.
+            CacheMode::Fused => drop(self.prepare_attr(attr, index)),
             CacheMode::Kernel if self.changes.inode_changed_since(attr.ino, index) => (),
             CacheMode::Kernel => self.inodes.cache_unsent(&attr, index),
         }

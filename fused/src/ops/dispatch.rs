@@ -118,7 +118,7 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
         RaftdToFused::Lost { ino } => lock(&ops.state).handles.fail(ino, None, FsError::Io),
         RaftdToFused::MeasureLoad { number, query } => ops.measure_load(number, query),
         RaftdToFused::GetLatencies => {
-            ops.control.send(&FusedToRaftd::Hang(ops.hang()));
+            ops.control.send(&FusedToRaftd::Hang(ops.hang_cause()));
             ops.control
                 .send(&FusedToRaftd::Fenced(ops.fenced_holders()));
             ops.control.send(&FusedToRaftd::Traffic(latency::traffic()));
@@ -174,12 +174,12 @@ impl Ops {
         (fd, data): (Option<OwnedFd>, &[u8]),
     ) {
         let mut state = lock(&self.state);
-        let ready = state.inflight.responded(id);
+        let ready = state.inflight.note_response(id);
         let Some(request) = state.inflight.remove(id) else {
             let op = state.inflight.take_late(id);
             // A failed operation has changed nothing and has no index.
             if let Some(op) = op.as_ref().filter(|_| result.is_ok()) {
-                state.local_mutation(op, dirs, index);
+                state.note_local_mutation(op, dirs, index);
             }
             drop(state);
             if let Some(op) = op {

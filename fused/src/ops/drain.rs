@@ -67,7 +67,7 @@ impl Ops {
             ops.control.send(&FusedToRaftd::Drained { number });
         };
         let settle = |ops: &Ops| {
-            ops.settle(
+            ops.after_changes_cease(
                 Instant::now() + SETTLE_MAX,
                 FULL_ROUNDS_MAX,
                 Box::new(answer),
@@ -89,16 +89,16 @@ impl Ops {
     /// Like `after_changes`, but repeats the wait while the kernel keeps sending changes that it
     /// had held back.  It stops at the time `until`, except for up to `rounds` further waits while
     /// so many changes are in flight that Linux may be holding back more.
-    fn settle(&self, until: Instant, rounds: u32, then: Wake) {
+    fn after_changes_cease(&self, until: Instant, rounds: u32, then: Wake) {
         let check = move |ops: &Ops, _| {
             let changes = match ops.cache_mode() {
                 CacheMode::Kernel => lock(&ops.state).inflight.writebacks(),
                 CacheMode::Fused => ops.calls.changes().len(),
             };
             if changes > 0 && Instant::now() < until {
-                ops.settle(until, rounds, then);
+                ops.after_changes_cease(until, rounds, then);
             } else if changes >= NEAR_LIMIT && rounds > 0 {
-                ops.settle(until, rounds - 1, then);
+                ops.after_changes_cease(until, rounds - 1, then);
             } else {
                 then(ops);
             }

@@ -129,13 +129,13 @@ impl Inflight {
             .count()
     }
 
-    /// Stores `then` until raftd has responded to all `requests`; `responded` then returns it.
+    /// Stores `then` until raftd has responded to all `requests`; `note_response` then returns it.
     pub fn add_waiter(&mut self, requests: BTreeSet<ReqId>, then: Wake) {
         self.waiters.push((requests, then));
     }
 
     /// Records the response to `id`, and returns the callbacks that await no other.
-    pub fn responded(&mut self, id: ReqId) -> Vec<Wake> {
+    pub fn note_response(&mut self, id: ReqId) -> Vec<Wake> {
         let is_last = |(ids, _): &mut (BTreeSet<ReqId>, Wake)| ids.remove(&id) && ids.is_empty();
         let ready = self.waiters.extract_if(.., is_last);
         ready.map(|(_, then)| then).collect()

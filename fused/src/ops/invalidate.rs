@@ -46,8 +46,8 @@ impl Ops {
         let cache = &mut state.inodes.get_or_new(ino).kernel_cache;
         let cacheable = !cache.is_uncacheable();
         let has_attrs = cache.has_attrs();
-        let is_cached = cache.remote_change(data);
-        if cache.take_new(Instant::now()) {
+        let is_cached = cache.note_remote_change(data);
+        if cache.take_is_new(Instant::now()) {
             let again = Instant::now() + SETTLE_TIME;
             self.defer_reply(&mut state, Ticket::until(again), move |ops, _| {
                 ops.invalidate_pages(&mut lock(&ops.state), ino, 0);
@@ -66,7 +66,7 @@ impl Ops {
     /// Invalidates the kernel's attributes of `ino`, whose permissions may have changed.  Until
     /// that is done, path walks wait at the GETATTR of each closed gate (names/linux/gate.rs).
     fn hold_gates_for(&self, state: &mut State, ino: InodeNo) {
-        if self.close_attrs(state, ino) {
+        if self.invalidate_attrs_if_cached(state, ino) {
             state.add_stale_file(ino);
         }
     }
@@ -80,14 +80,14 @@ impl Ops {
         }
         if state.cache_mode == CacheMode::Kernel && state.inodes.is_known(ino) {
             let cache = &mut state.inodes.get_or_new(ino).kernel_cache;
-            if cache.remote_change(None) {
+            if cache.note_remote_change(None) {
                 self.drop_cached_inode(&mut state, ino, None);
                 if state.names.gates.has_lapsed() {
                     self.hold_gates_for(&mut state, ino);
                 }
             }
             for dir in self.expire_names_of(&mut state, ino) {
-                self.close_attrs(&mut state, dir);
+                self.invalidate_attrs_if_cached(&mut state, dir);
             }
             self.invalidations.push_owner(ino);
         }
@@ -180,7 +180,7 @@ impl Ops {
 
     /// Asks the kernel to evict some inodes if it knows too many.
     pub(super) fn prune_if_needed(&self, state: &mut State) {
-        let due = state.inodes.prune_due();
+        let due = state.inodes.take_prune_batch();
         if let Some(count) = due.filter(|_| self.can_prune.load(Ordering::Relaxed)) {
             self.invalidations.push_prune(count);
         }

@@ -276,7 +276,7 @@ impl Handles {
     }
 
     /// The handles of `ino` that have not lost a lock.
-    pub fn usable(&self, ino: InodeNo) -> Vec<Fh> {
+    pub fn without_lost_lock(&self, ino: InodeNo) -> Vec<Fh> {
         let usable = self
             .table
             .iter()

@@ -315,15 +315,15 @@ impl<W> Inode<W> {
     pub fn record_write(&mut self, attr: &Attr, index: u64, end: u64) -> bool {
         self.version = Some(attr.data_version);
         self.grow(end);
-        self.kernel_cache.local_change(Instant::now());
+        self.kernel_cache.note_local_change(Instant::now());
         self.record_unsent(attr, index)
     }
 
     /// Records the pending mutation `id` of the bytes in `range`, and drops fused's cached copies.
     pub fn begin_mutation(&mut self, id: ReqId, range: Range<u64>, changes_data: bool) {
         self.clear_cache(changes_data);
-        self.kernel_cache.local_change(Instant::now());
-        self.active().pending.begin(id, range);
+        self.kernel_cache.note_local_change(Instant::now());
+        self.activate().pending.begin(id, range);
     }
 
     /// Computes from `attr` when a read must next update the access time, as with relatime.
@@ -396,7 +396,7 @@ impl<W> Inode<W> {
     }
 
     /// The state for an open or changing inode, which is created if it does not exist yet.
-    pub fn active(&mut self) -> &mut Active<W> {
+    pub fn activate(&mut self) -> &mut Active<W> {
         self.active.get_or_insert_default()
     }
 }
@@ -454,7 +454,7 @@ impl<W> Inodes<W> {
 
     /// Like `if_active`, but creates the inode's entry and its active state if they are missing.
     pub fn activate(&mut self, ino: InodeNo) -> &mut Active<W> {
-        self.get_or_new(ino).active()
+        self.get_or_new(ino).activate()
     }
 
     pub fn kernel_cache(&mut self, ino: InodeNo) -> Option<&mut KernelCache> {
@@ -485,13 +485,13 @@ impl<W> Inodes<W> {
     }
 
     /// Raises the FUSE lookup count of `ino`; call it before the reply is sent.
-    pub fn looked_up(&mut self, ino: InodeNo) {
+    pub fn note_lookup(&mut self, ino: InodeNo) {
         self.count_lookup(ino).0.save();
     }
 
-    /// Like `looked_up`, for a reply with `attr`, whose type and owner are saved in the same step.
+    /// Like `note_lookup`, for a reply with `attr`, whose type and owner are saved in the same step.
     /// Returns whether the kernel already knew the inode.
-    pub fn looked_up_with(&mut self, attr: &Attr) -> bool {
+    pub fn note_lookup_with(&mut self, attr: &Attr) -> bool {
         let (inode, was_known) = self.count_lookup(attr.ino);
         inode.kind = attr.mode & S_IFMT;
         inode.owner = Some(attr.uid);
@@ -558,7 +558,7 @@ impl<W> Inodes<W> {
     }
 
     /// Takes the number of inodes to examine for eviction, once there are enough for a batch.
-    pub fn prune_due(&mut self) -> Option<usize> {
+    pub fn take_prune_batch(&mut self) -> Option<usize> {
         let is_due = self.prune_due >= PRUNE_BATCH_MIN;
         is_due.then(|| std::mem::take(&mut self.prune_due))
     }
@@ -580,7 +580,7 @@ impl<W> Inodes<W> {
         for (ino, inode) in &mut self.table {
             inode.version = None;
             inode.has_xattrs = None;
-            inode.kernel_cache.remote_change(Some(0));
+            inode.kernel_cache.note_remote_change(Some(0));
             inode.kernel_cache.begin_notify(Some(0));
             if inode.nlookup > 0 || *ino == InodeNo::ROOT {
                 queues.push_inode(*ino, Some(0));
@@ -635,7 +635,7 @@ impl<W> Inodes<W> {
     /// Stores readahead data for `ino`, and drops the oldest buffers if too many inodes have one.
     pub fn fill_readahead(&mut self, ino: InodeNo, fill_id: FillId, offset: u64, bytes: &[u8]) {
         let active = self.if_active(ino);
-        if !active.is_some_and(|active| active.readahead.filled(fill_id, offset, bytes)) {
+        if !active.is_some_and(|active| active.readahead.finish_fill(fill_id, offset, bytes)) {
             return;
         }
         self.readahead_order.retain(|other| *other != ino);
@@ -679,8 +679,8 @@ mod tests {
         let mut inodes = Inodes::<()>::new(8);
         let ino = InodeNo(2);
         assert!(inodes.is_known(InodeNo::ROOT));
-        inodes.looked_up(ino);
-        inodes.looked_up(ino);
+        inodes.note_lookup(ino);
+        inodes.note_lookup(ino);
         inodes.forget(ino, 1);
         assert!(inodes.is_known(ino));
         inodes.activate(ino).opens = 1;
@@ -700,7 +700,7 @@ mod tests {
     fn pruning_visits_all_idle_inodes() {
         let mut inodes: Inodes<()> = Inodes::new(8);
         for ino in 2..=6 {
-            inodes.looked_up(InodeNo(ino));
+            inodes.note_lookup(InodeNo(ino));
         }
         inodes.activate(InodeNo(3)).opens = 1;
         for want in [[2, 4], [5, 6], [2, 4]] {
@@ -718,7 +718,7 @@ mod tests {
         let ino = InodeNo(2);
         inodes.cache_attr(&attr(ino), true);
         assert!(inodes.get(ino).is_none(), "never looked up");
-        inodes.looked_up(ino);
+        inodes.note_lookup(ino);
         inodes.cache_attr(&attr(ino), true);
         inodes.cache_attr(&attr(InodeNo::ROOT), true);
         assert!(inodes.get(ino).unwrap().cached_attr().is_some());
@@ -744,7 +744,7 @@ mod tests {
             uid,
             ..Attr::default()
         };
-        inodes.looked_up(ino);
+        inodes.note_lookup(ino);
         inodes.get_or_new(ino).record_sent(&attr(1000), 1);
         assert_eq!(inodes.get_or_new(ino).owner(), Some(1000));
         for uid in [0, 1000, 0] {
@@ -756,7 +756,7 @@ mod tests {
         }
         inodes.activate(ino).opens = 1;
         inodes.forget(ino, 1);
-        inodes.looked_up(ino);
+        inodes.note_lookup(ino);
         inodes.get_or_new(ino).record_sent(&attr(7), 4);
         assert_eq!(inodes.get_or_new(ino).owner(), Some(7));
     }

@@ -95,7 +95,7 @@ impl<K: Hash + Eq + Clone, V> Coalescing<K, V> {
 
     /// Removes and returns the deferred replies that can be resumed, because all entries that were
     /// queued or active when they were deferred are done.
-    fn passed(&mut self) -> Vec<ReqId> {
+    fn take_resumable(&mut self) -> Vec<ReqId> {
         let next = self.order.front().map_or(self.pushed, |first| first.1);
         let oldest = self.active.values().copied().fold(next, u64::min);
         let ready = self.waiters.partition_point(|(end, _)| *end <= oldest);
@@ -323,7 +323,7 @@ impl Invalidations {
     pub fn entry_done(&self) -> Vec<ReqId> {
         let mut entries = lock(&self.entries);
         entries.queue.active.clear();
-        let passed = entries.queue.passed();
+        let passed = entries.queue.take_resumable();
         drop(entries);
         let ready = |id: &ReqId| !lock(&self.inodes).queue.defer(*id);
         passed.into_iter().filter(ready).collect()
@@ -380,7 +380,7 @@ impl Invalidations {
         } else {
             inodes.retries = 0;
         }
-        let mut ready = inodes.queue.passed();
+        let mut ready = inodes.queue.take_resumable();
         if !inodes.is_queued(ino) {
             ready.extend(inodes.deferred.remove(&ino).unwrap_or_default());
         }

@@ -127,7 +127,7 @@ impl KernelCache {
     /// Records that attributes are sent to the kernel, and returns whether they may get a TTL.
     /// After `stale` ones, none do until the kernel has certainly accepted current attributes.
     /// attr_readers.rs withholds the TTL in further cases.
-    pub fn send_attrs(&mut self, stale: bool) -> bool {
+    pub fn note_attrs_sent(&mut self, stale: bool) -> bool {
         self.uncacheable |= stale;
         let readers = self.readers.as_mut();
         let is_withheld = readers.is_some_and(|readers| readers.take_zero_ttl(Instant::now()));
@@ -164,7 +164,7 @@ impl KernelCache {
     }
 
     /// Records a remote change, of data from offset `data`.  Returns whether to notify the kernel.
-    pub fn remote_change(&mut self, data: Option<u64>) -> bool {
+    pub fn note_remote_change(&mut self, data: Option<u64>) -> bool {
         self.uncacheable = true;
         self.generation += 1;
         // The caller invalidates.  A GETATTR must not do so again, or Linux would discard its size.
@@ -198,13 +198,13 @@ impl KernelCache {
     }
 
     /// Records that the kernel has processed the last queued invalidation, at logical time `at`.
-    pub fn notified(&mut self, at: Tick) {
+    pub fn note_notified(&mut self, at: Tick) {
         self.notified = Some(at);
     }
 
     /// Records the start or end of a local mutation.  It can make Linux discard a GETATTR reply,
     /// and the attributes in its own reply overwrite the cache unconditionally.
-    pub fn local_change(&mut self, now: Instant) {
+    pub fn note_local_change(&mut self, now: Instant) {
         self.generation += 1;
         self.is_changed = true;
         self.changed_at = Some(now);
@@ -212,14 +212,14 @@ impl KernelCache {
     }
 
     /// Records that this mount has created the inode.
-    pub fn created(&mut self, now: Instant) {
-        self.local_change(now);
+    pub fn note_creation(&mut self, now: Instant) {
+        self.note_local_change(now);
         self.is_new = true;
     }
 
     /// Returns true, once, if the inode is so new that Linux may still apply the attributes of the
     /// creating reply after an invalidation.  The invalidation must then be repeated later.
-    pub fn take_new(&mut self, now: Instant) -> bool {
+    pub fn take_is_new(&mut self, now: Instant) -> bool {
         let is_recent = self.is_new && !self.is_settled(now);
         self.is_new = false;
         is_recent
@@ -461,22 +461,25 @@ mod tests {
     #[test]
     fn only_cached_state_is_invalidated() {
         let mut cache = KernelCache::new();
-        assert!(!cache.remote_change(Some(0)), "nothing is cached");
-        assert!(!cache.send_attrs(false), "uncacheable");
-        assert!(!cache.remote_change(None));
+        assert!(!cache.note_remote_change(Some(0)), "nothing is cached");
+        assert!(!cache.note_attrs_sent(false), "uncacheable");
+        assert!(!cache.note_remote_change(None));
         cache.add_pages(5000);
-        assert!(!cache.remote_change(None) && !cache.remote_change(Some(8192)));
-        assert!(cache.remote_change(Some(8191)), "the end of a cached page");
+        assert!(!cache.note_remote_change(None) && !cache.note_remote_change(Some(8192)));
+        assert!(
+            cache.note_remote_change(Some(8191)),
+            "the end of a cached page"
+        );
         cache.begin_notify(Some(5000));
         assert!(cache.has_pages(4095) && !cache.has_pages(4096));
 
         let mut cache = KernelCache::new();
-        assert!(cache.send_attrs(false), "unchanged");
-        assert!(cache.remote_change(None));
+        assert!(cache.note_attrs_sent(false), "unchanged");
+        assert!(cache.note_remote_change(None));
         cache.begin_notify(None);
-        assert!(!cache.remote_change(None));
+        assert!(!cache.note_remote_change(None));
         let mut cache = KernelCache::new();
-        assert!(!cache.send_attrs(true), "changed meanwhile");
+        assert!(!cache.note_attrs_sent(true), "changed meanwhile");
     }
 
     #[test]
@@ -489,17 +492,17 @@ mod tests {
                 cache.confirm(generation);
             }
         };
-        cache.send_attrs(false);
-        cache.remote_change(None);
+        cache.note_attrs_sent(false);
+        cache.note_remote_change(None);
         cache.begin_notify(None);
-        cache.notified(threads.tick());
+        cache.note_notified(threads.tick());
         threads.note_attr_reply(1, A, &cache, true, now);
         ask(&mut threads, &mut cache, 1);
         assert!(cache.is_uncacheable(), "may predate the invalidation");
         threads.note_attr_reply(1, A, &cache, true, now);
         ask(&mut threads, &mut cache, 2);
         assert!(cache.is_uncacheable(), "another thread");
-        cache.remote_change(None);
+        cache.note_remote_change(None);
         ask(&mut threads, &mut cache, 1);
         assert!(cache.is_uncacheable(), "changed since");
         threads.note_attr_reply(1, A, &cache, true, now);
@@ -509,15 +512,15 @@ mod tests {
         threads.note_attr_reply(1, A, &cache, true, now);
         ask(&mut threads, &mut cache, 1);
         assert!(cache.is_uncacheable(), "invalidation in progress");
-        cache.notified(threads.tick());
-        cache.local_change(now);
+        cache.note_notified(threads.tick());
+        cache.note_local_change(now);
         for (at, uncacheable) in [(now, true), (now + 2 * SETTLE_TIME, false)] {
             threads.note_attr_reply(1, A, &cache, true, at);
             threads.note_attr_reply(1, A, &cache, true, at);
             ask(&mut threads, &mut cache, 1);
             assert_eq!(cache.is_uncacheable(), uncacheable, "a recent write");
         }
-        cache.remote_change(None);
+        cache.note_remote_change(None);
         threads.note_attr_reply(1, A, &cache, false, now + 2 * SETTLE_TIME);
         ask(&mut threads, &mut cache, 1);
         assert!(cache.is_uncacheable(), "a stale reply");

@@ -32,7 +32,7 @@ pub struct FillId(u64);
 pub enum ReadPlan {
     /// Reply with this range of the buffer.
     Hit(Arc<Vec<u8>>, Range<usize>),
-    /// Read `READAHEAD_SIZE` bytes, reply with the first of them, and pass all to `filled`.
+    /// Read `READAHEAD_SIZE` bytes, reply with the first of them, and pass all to `finish_fill`.
     Fill(FillId),
     /// Read only what was asked for.
     Bypass,
@@ -83,7 +83,7 @@ impl Readahead {
     }
 
     /// Stores data that was read ahead.  Returns false instead if the fill was cancelled.
-    pub fn filled(&mut self, fill_id: FillId, offset: u64, bytes: &[u8]) -> bool {
+    pub fn finish_fill(&mut self, fill_id: FillId, offset: u64, bytes: &[u8]) -> bool {
         if fill_id != FillId(self.generation) {
             return false;
         }
@@ -128,7 +128,7 @@ mod tests {
         let bytes: Vec<u8> = (0..READAHEAD_SIZE).map(|i| (i >> 8) as u8).collect();
         let fill_id = fill(readahead.plan(0, 2048));
         assert_eq!(readahead.plan(2048, 2048), ReadPlan::Bypass, "filling");
-        assert!(readahead.filled(fill_id, 0, &bytes));
+        assert!(readahead.finish_fill(fill_id, 0, &bytes));
         for at in (0..u64::from(READAHEAD_SIZE)).step_by(2048) {
             let from = at as usize;
             assert_eq!(have(readahead.plan(at, 2048)), bytes[from..from + 2048]);
@@ -136,7 +136,7 @@ mod tests {
         // A second fill, which reaches the end of the file.
         let at = u64::from(READAHEAD_SIZE);
         let fill_id = fill(readahead.plan(at, 2048));
-        assert!(readahead.filled(fill_id, at, &[7; 3000]));
+        assert!(readahead.finish_fill(fill_id, at, &[7; 3000]));
         assert_eq!(have(readahead.plan(at, 2048)), [7; 2048]);
         assert_eq!(have(readahead.plan(at + 2048, 2048)), [7; 952]);
         assert_eq!(have(readahead.plan(at + 3000, 2048)), [0; 0]);
@@ -158,9 +158,9 @@ mod tests {
         let mut readahead = Readahead::default();
         let fill_id = fill(readahead.plan(0, 100));
         readahead.clear();
-        assert!(!readahead.filled(fill_id, 0, b"old"));
+        assert!(!readahead.finish_fill(fill_id, 0, b"old"));
         let fill_id = fill(readahead.plan(100, 100));
-        assert!(readahead.filled(fill_id, 0, &[1; 500]));
+        assert!(readahead.finish_fill(fill_id, 0, &[1; 500]));
         assert_eq!(have(readahead.plan(200, 100)), [1; 100]);
         readahead.clear();
         fill(readahead.plan(300, 100));

@@ -69,7 +69,7 @@ fn print(advice: String) {
     logit(Priority::Err, format_args!("dfsctl: {advice}"));
 }
 
-/// Whether `destroy` would ask.
+/// Whether `confirm_loss` would ask.
 pub fn will_ask() -> bool {
     TERMINAL.get().is_some()
 }
@@ -77,7 +77,7 @@ pub fn will_ask() -> bool {
 /// Announces a destructive step, which `what` describes, and notes it for the audit log.  With -I
 /// and without -y, it fails unless the user agrees.  The wait has no limit, so the caller must have
 /// no watchdog and no idle control connection.
-pub fn destroy(what: &str) -> Outcome {
+pub fn confirm_loss(what: &str) -> Outcome {
     audit::note(what);
     let cause = match TERMINAL.get() {
         None => return Ok(()),

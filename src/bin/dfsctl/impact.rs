@@ -18,7 +18,7 @@
 //! neither depend on them, nor go unconfirmed for lack of them.
 
 use crate::client::{self, Records, Reply};
-use crate::confirm::destroy;
+use crate::confirm::confirm_loss;
 use crate::files::report::{Failure, Outcome};
 use crate::output::{count, duration, label, limit, size};
 use common::ctl::describe::Loss;
@@ -38,17 +38,17 @@ const REJOIN: &str = "it can return only with an empty data directory and a new 
 pub fn confirm(loss: Loss, socket: &Path) -> Outcome {
     let node = Node(socket);
     let notice = match loss {
-        Loss::Address(id, addr) => node.set_address(id, addr),
-        Loss::Data(id) => node.replace(id),
-        Loss::Hold(name) => node.release(name),
-        Loss::Member(id) => node.member(id).map(removal).transpose()?,
-        Loss::OpenFiles => node.stop(),
-        Loss::Quota(path) => node.drop_quota(path),
-        Loss::Snapshots(schedule) => node.set_schedule(schedule),
-        Loss::ThisNode => Some(node.leave()),
-        Loss::Vote(id) => node.demote(id),
+        Loss::Address(id, addr) => node.address_notice(id, addr),
+        Loss::Data(id) => node.replace_notice(id),
+        Loss::Hold(name) => node.release_notice(name),
+        Loss::Member(id) => node.member(id).map(removal_notice).transpose()?,
+        Loss::OpenFiles => node.stop_notice(),
+        Loss::Quota(path) => node.drop_quota_notice(path),
+        Loss::Snapshots(schedule) => node.schedule_notice(schedule),
+        Loss::ThisNode => Some(node.leave_notice()),
+        Loss::Vote(id) => node.demote_notice(id),
     };
-    notice.as_deref().map_or(Ok(()), destroy)
+    notice.as_deref().map_or(Ok(()), confirm_loss)
 }
 
 /// The control socket of the local node.
@@ -117,7 +117,7 @@ impl Node<'_> {
     }
 
     /// The notice that the user confirms for dfsctl replace; None if there is no such member.
-    fn replace(&self, id: NodeId) -> Option<String> {
+    fn replace_notice(&self, id: NodeId) -> Option<String> {
         let name = self.member(id)?.name;
         Some(format!(
             "the data directory of {name} is to be given up permanently: \
@@ -127,7 +127,7 @@ impl Node<'_> {
 
     /// The notice that the user confirms for dfsctl leave, with the open files and remaining
     /// voters.
-    fn leave(&self) -> String {
+    fn leave_notice(&self) -> String {
         let Records { peers, names, .. } = self.show(CtlReq::ShowPeers).unwrap_or_default();
         let own = peers.iter().find(|peer| peer.state == PeerState::ThisNode);
         let remaining = own.map(|own| remaining_voters(&peers, own.id));
@@ -143,7 +143,7 @@ impl Node<'_> {
     }
 
     /// The notice that the user confirms for dfsctl demote; None if the node has no vote to lose.
-    fn demote(&self, id: NodeId) -> Option<String> {
+    fn demote_notice(&self, id: NodeId) -> Option<String> {
         let member = self.member(id)?;
         let role = member.peer.and_then(|peer| peer.member);
         let name = member.name;
@@ -153,7 +153,7 @@ impl Node<'_> {
     }
 
     /// The notice that the user confirms for dfsctl address; None if nothing would change.
-    fn set_address(&self, id: NodeId, addr: SocketAddr) -> Option<String> {
+    fn address_notice(&self, id: NodeId, addr: SocketAddr) -> Option<String> {
         let Member { name, peer, .. } = self.member(id)?;
         let is_changed = peer.is_none_or(|peer| peer.addr != addr.to_string());
         is_changed.then(|| {
@@ -166,7 +166,7 @@ impl Node<'_> {
 
     /// The notice that the user confirms for dfsctl stop; None unless stopping would end the quorum
     /// or detach open files.
-    fn stop(&self) -> Option<String> {
+    fn stop_notice(&self) -> Option<String> {
         let mut voters = self.show(CtlReq::ShowPeers).unwrap_or_default().peers;
         voters.retain(CtlPeer::is_voter);
         let up = voters.iter().filter(|p| p.state != PeerState::Down).count();
@@ -185,7 +185,7 @@ impl Node<'_> {
 
     /// The notice that the user confirms for dfsctl quota -d; None if only a directory above `path`
     /// has a quota.
-    fn drop_quota(&self, path: &Path) -> Option<String> {
+    fn drop_quota_notice(&self, path: &Path) -> Option<String> {
         let shown = self.show(CtlReq::ShowQuota(Some(path.into())));
         let Some(quota) = shown.and_then(|mut records| records.quotas.pop()) else {
             return Some(format!("the quota of {} is to be deleted", path.display()));
@@ -209,21 +209,21 @@ impl Node<'_> {
 
     /// The notice that the user confirms for dfsctl snapshot release; None if no schedule would
     /// drop the snapshot once its hold ends.
-    fn release(&self, name: &str) -> Option<String> {
+    fn release_notice(&self, name: &str) -> Option<String> {
         let Some(records) = self.show(CtlReq::ShowSnapshots) else {
             return Some(format!(
                 "snapshot {name} may be dropped once it is released"
             ));
         };
         let schedules = records.schedules.iter();
-        let mut surplus = schedules.flat_map(|s| surplus(&records, s.period, s.keep));
-        let notice = dropping(&[surplus.find(|s| s.name == name)?])?;
+        let mut surplus = schedules.flat_map(|s| surplus_snapshots(&records, s.period, s.keep));
+        let notice = drop_snapshots_notice(&[surplus.find(|s| s.name == name)?])?;
         Some(format!("{notice}: only the hold keeps it"))
     }
 
     /// The notice that the user confirms for dfsctl snapshot every; None if the new schedule drops
     /// no snapshot.
-    fn set_schedule(&self, &Schedule { period, keep }: &Schedule) -> Option<String> {
+    fn schedule_notice(&self, &Schedule { period, keep }: &Schedule) -> Option<String> {
         // Ending a schedule leaves its snapshots.
         if keep == 0 {
             return None;
@@ -234,15 +234,15 @@ impl Node<'_> {
                 "all but the newest {keep} snapshots of the schedule every {period} are to be dropped"
             ));
         };
-        let mut surplus = surplus(&records, period, keep);
+        let mut surplus = surplus_snapshots(&records, period, keep);
         surplus.retain(|s| !s.is_held);
-        dropping(&surplus)
+        drop_snapshots_notice(&surplus)
     }
 }
 
 /// The notice that the user confirms before `member` is removed.  Fails for a node that is up: if
 /// that were left to raftd, a node that has just gone down would be removed unconfirmed.
-fn removal(member: Member) -> Outcome<String> {
+fn removal_notice(member: Member) -> Outcome<String> {
     let name = member.name;
     let remaining = member.remaining;
     match member.peer.map(|peer| peer.state) {
@@ -279,20 +279,20 @@ fn open_files(mounts: &[CtlMount]) -> Option<String> {
 }
 
 /// The snapshots that stay unless they are dropped, oldest first.
-fn lasting(records: &Records) -> impl Iterator<Item = &CtlSnapshot> {
+fn lasting_snapshots(records: &Records) -> impl Iterator<Item = &CtlSnapshot> {
     let ends = |state| matches!(state, SnapshotState::Temporary | SnapshotState::Dropping);
     records.snapshots.iter().filter(move |s| !ends(s.state))
 }
 
 /// The snapshots of the schedule with this period, except the newest `keep`, oldest first.
-fn surplus(records: &Records, period: u64, keep: u32) -> Vec<&CtlSnapshot> {
-    let mut own = Vec::from_iter(lasting(records).filter(|s| s.period == Some(period)));
+fn surplus_snapshots(records: &Records, period: u64, keep: u32) -> Vec<&CtlSnapshot> {
+    let mut own = Vec::from_iter(lasting_snapshots(records).filter(|s| s.period == Some(period)));
     own.truncate(own.len().saturating_sub(keep as usize));
     own
 }
 
 /// The notice for dropping `snapshots`, which are oldest first.  None if there are none.
-fn dropping(snapshots: &[&CtlSnapshot]) -> Option<String> {
+fn drop_snapshots_notice(snapshots: &[&CtlSnapshot]) -> Option<String> {
     let kept = snapshots.iter().map(|s| s.kept_bytes);
     let kept = size(kept.fold(0, u64::saturating_add));
     let subject = match snapshots {

@@ -300,7 +300,7 @@ fn run(req: &CtlReq, socket: &Path, as_json: bool, with_names: bool, command: &s
         if !req.is_show() {
             audit::claim_login(&mut connection);
         }
-        let progress = |verified: &CtlVerified| show_progress(&output::compared(verified));
+        let progress = |verified: &CtlVerified| show_progress(&output::verify_progress(verified));
         client::request(&mut connection, req, progress)
     };
     let reply = match send(connection) {

@@ -536,11 +536,11 @@ fn verify(records: &Records, with_names: bool) -> String {
         n => format!("{n} differences"),
     };
     let incomplete = if v.complete { "" } else { ", incomplete" };
-    out + &format!("{}: {differing}{incomplete}\n", compared(v))
+    out + &format!("{}: {differing}{incomplete}\n", verify_progress(v))
 }
 
 /// Says how much dfsctl verify has compared, for its progress line and its last line.
-pub fn compared(v: &CtlVerified) -> String {
+pub fn verify_progress(v: &CtlVerified) -> String {
     let nodes = nodes(&v.nodes);
     let records = v.records;
     let bytes = size(v.bytes);

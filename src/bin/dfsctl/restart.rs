@@ -47,10 +47,10 @@ pub fn main(socket: &Path) -> ExitCode {
     let watchdog = answer_limit(socket);
     // The old raftd keeps the connection open until it exits.
     while let Ok(Some(_)) = connection.recv_blocking() {}
-    let mut caught_up = is_caught_up(socket);
+    let mut caught_up = poll_restart(socket);
     while caught_up.is_none() {
         sleep(POLL_INTERVAL);
-        caught_up = is_caught_up(socket);
+        caught_up = poll_restart(socket);
     }
     drop(watchdog);
 
@@ -62,7 +62,7 @@ pub fn main(socket: &Path) -> ExitCode {
             break;
         }
         sleep(POLL_INTERVAL);
-        caught_up = is_caught_up(socket);
+        caught_up = poll_restart(socket);
     }
     crate::succeed("ok")
 }
@@ -124,7 +124,7 @@ fn reconnect(socket: &Path) -> Option<Connection> {
 
 /// Asks dfsd for the result of the restart, and returns whether no mount is still starting.
 /// Returns None if the restart is not complete.  Exits if it has failed.
-fn is_caught_up(socket: &Path) -> Option<bool> {
+fn poll_restart(socket: &Path) -> Option<bool> {
     let mut connection = reconnect(socket)?;
     crate::audit::claim_login(&mut connection);
     match client::request(&mut connection, &CtlReq::RestartResult, |_| ()) {

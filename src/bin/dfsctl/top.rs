@@ -111,7 +111,7 @@ fn wait_for_quit() -> io::Result<()> {
                 .map(|_| PollFd::new(stdin.as_fd(), PollFlags::POLLIN)),
         );
         poll(&mut fds, keys.is_none().then_some(FOREGROUND_POLL))?;
-        if keys.is_some_and(|keys| keys.was_pressed(b'q')) {
+        if keys.is_some_and(|keys| keys.read_key(b'q')) {
             return Ok(());
         }
         signals

@@ -15,7 +15,9 @@
 //! The promises of dfsctl, mount_dfs and discovery.  Unlike raftd and fused, these have no landlock
 //! rules, use terminals and the C library's name services, and reduce their promises in steps.
 
-use super::{all, bits, is, opens_for_reading, Promised, OPEN, RPATH, SOCKET_TYPE};
+use super::{
+    all, arg_bits_equal, arg_equals, opens_for_reading, Promised, OPEN, RPATH, SOCKET_TYPE,
+};
 use libc::{c_int, c_long};
 use seccompiler::BpfProgram;
 use std::io;
@@ -132,9 +134,9 @@ impl Promised {
                 self.add(promise)?;
                 // A further filter can only take calls away.
                 for option in [libc::PR_SET_NO_NEW_PRIVS, libc::PR_SET_SECCOMP] {
-                    self.add_if(libc::SYS_prctl, &[is(0, option.unsigned_abs())])?;
+                    self.add_if(libc::SYS_prctl, &[arg_equals(0, option.unsigned_abs())])?;
                 }
-                let stream = bits(1, SOCKET_TYPE, libc::SOCK_STREAM);
+                let stream = arg_bits_equal(1, SOCKET_TYPE, libc::SOCK_STREAM);
                 self.add_if(libc::SYS_socketpair, &[stream])?;
                 // isatty(3) uses one of these, depending on the C library.
                 self.add_ioctls(&[libc::TCGETS, libc::TCGETS2, libc::TIOCGWINSZ])?;
@@ -177,17 +179,18 @@ impl Promised {
         if needs_network {
             self.add_sockets(&[libc::AF_INET, libc::AF_INET6])?;
             // getaddrinfo(3) sorts its results by the local addresses, and resolves scope names.
-            let netlink = is(0, libc::AF_NETLINK.unsigned_abs());
-            let route = is(2, libc::NETLINK_ROUTE.unsigned_abs());
+            let netlink = arg_equals(0, libc::AF_NETLINK.unsigned_abs());
+            let route = arg_equals(2, libc::NETLINK_ROUTE.unsigned_abs());
             self.add_if(libc::SYS_socket, &[netlink, route])?;
-            self.add_if(libc::SYS_ioctl, &[is(1, libc::SIOCGIFINDEX as u32)])?;
+            self.add_if(libc::SYS_ioctl, &[arg_equals(1, libc::SIOCGIFINDEX as u32)])?;
             self.0.extend(all(&[libc::SYS_bind]));
         }
         Ok(())
     }
 
     fn add_sockets(&mut self, families: &[c_int]) -> io::Result<()> {
-        let add = |family: &c_int| self.add_if(libc::SYS_socket, &[is(0, family.unsigned_abs())]);
+        let add =
+            |family: &c_int| self.add_if(libc::SYS_socket, &[arg_equals(0, family.unsigned_abs())]);
         families.iter().try_for_each(add)
     }
 }

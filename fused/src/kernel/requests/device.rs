@@ -92,7 +92,7 @@ impl Device {
     }
 
     /// Makes a mutation interruptible.
-    pub(super) fn mutation<T: Outcome>(
+    pub(super) fn interruptible_mutation<T: Outcome>(
         &self,
         req: &Request,
         changed: Changed,
@@ -114,7 +114,7 @@ impl Device {
     /// Calls `run` for a mutation that must not be executed twice.  Fails it instead if the
     /// previous fused may have executed it, if its path may be outdated (`end_walk`), or if its
     /// process has lost a lock.
-    pub(super) fn once<T: Outcome>(
+    pub(super) fn mutate_at_most_once<T: Outcome>(
         &self,
         req: &Request,
         changed: Changed,
@@ -126,7 +126,7 @@ impl Device {
         } else {
             match self.ops.end_walk(req.pid(), changed.inode, Errno::EROFS) {
                 Ok(()) => {
-                    let reply = self.mutation(req, changed, reply);
+                    let reply = self.interruptible_mutation(req, changed, reply);
                     if let Some(reply) = self.unless_fenced(req, reply) {
                         run(reply);
                     }
@@ -145,7 +145,7 @@ impl Device {
     /// Wraps the `reply` to a request on `ino` that opens a handle.  `publish` gets the result
     /// before the kernel does, with an ID of the request that stays the same when the kernel sends
     /// it again.  If the previous fused has opened a handle for this request, that is closed first.
-    pub(super) fn opening<T: 'static>(
+    pub(super) fn publishing_reply<T: 'static>(
         &self,
         req: &Request,
         ino: INodeNo,

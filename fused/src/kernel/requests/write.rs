@@ -84,7 +84,7 @@ impl Device {
         self.ops.write(
             cred,
             write,
-            self.mutation(req, Changed::inode(at.ino), reply),
+            self.interruptible_mutation(req, Changed::inode(at.ino), reply),
         );
     }
 }

@@ -69,7 +69,7 @@ impl State {
     /// would hang one after another.  The fallback is what LOOKUP returned, or else the attributes
     /// of a removed inode.  An inherited request may be the first, or a program may be waiting for
     /// its result, so it gets the fallback only after `resent_timeout`.
-    fn first_getattr_fallback(
+    fn take_first_getattr_fallback(
         &mut self,
         ino: InodeNo,
         resent_timeout: Option<Duration>,
@@ -134,7 +134,8 @@ impl Ops {
             };
         }
         let (is_dir, needs_parent) = self.note_vnode(&mut state, ino, thread);
-        let fallback = state.first_getattr_fallback(ino, is_resent.then_some(self.mount.timeout));
+        let fallback =
+            state.take_first_getattr_fallback(ino, is_resent.then_some(self.mount.timeout));
         if state.names.is_lookup_thread(thread) {
             // That process must not wait for itself, and must work without raftd.
             let attr = state.last_dir_attr(ino);
@@ -195,7 +196,7 @@ impl Ops {
         let mut state = lock(&self.state);
         let waits_at_gate = checks_access && !state.is_lookup_process(cred.uid);
         let is_gate = waits_at_gate && state.names.gates.is_gate(ino);
-        let is_uncovered = is_gate && state.names.gates.covered(ino).is_zero();
+        let is_uncovered = is_gate && state.names.gates.lease_left(ino).is_zero();
         let needs_lease =
             checks_access && state.needs_lease && (is_uncovered || !state.is_access_leased(ino));
         if let Some(attr) = state.cached_attr(ino).filter(|_| !needs_lease) {
@@ -223,7 +224,7 @@ impl Ops {
             state.note_grant(ino, response.as_of());
             state.note_gate_grant(ino, response.cache);
             let out = response.result.map(attr_of).map(|attr| {
-                let mut out = ops.attr_out_of_getattr(&mut state, pid, attr, response.index);
+                let mut out = ops.prepare_getattr_attr(&mut state, pid, attr, response.index);
                 out.ttl = out.ttl.min(ttl_max);
                 out
             });
@@ -312,7 +313,7 @@ impl Ops {
 
     /// Prepares `attr`, valid as of log `index`, for the GETATTR of thread `pid`.  If Linux may
     /// cache older attributes, queues an invalidation, for which the reply must wait.
-    fn attr_out_of_getattr(&self, state: &mut State, pid: u32, attr: Attr, index: u64) -> AttrOut {
+    fn prepare_getattr_attr(&self, state: &mut State, pid: u32, attr: Attr, index: u64) -> AttrOut {
         let ino = attr.ino;
         let now = Instant::now();
         let has_ttls = state.cache_mode == CacheMode::Kernel && !state.strict;
@@ -323,7 +324,7 @@ impl Ops {
                 self.drop_cached_inode(state, ino, None);
             }
         }
-        let out = state.attr_out(attr, index);
+        let out = state.prepare_attr(attr, index);
         state.note_ttl(pid, &out);
         out
     }

@@ -55,7 +55,7 @@ impl State {
         }
         self.inodes.invalidate_checksums(attr.ino, Some(attr.size));
         self.data.note_change(index);
-        self.local_inode_change(attr.ino, None, index);
+        self.note_local_inode_change(attr.ino, None, index);
     }
 
     /// The open handle with which thread `pid` has created `ino`.
@@ -214,7 +214,7 @@ impl Ops {
         // sends only after this truncation.
         self.request(cred, FsOp::Getattr { ino }, move |ops, response| {
             let out = match response.result {
-                Ok(rep) => lock(&ops.state).attr_out_of_mutation(attr_of(rep), response.index),
+                Ok(rep) => lock(&ops.state).prepare_mutation_attr(attr_of(rep), response.index),
                 Err(_) => return reply(Err(e)),
             };
             if is_final && out.attr.size == size {
@@ -237,7 +237,7 @@ impl Ops {
             }
         };
         state.note_setattr(&attr, response.index);
-        let out = state.attr_out_of_mutation(attr, response.index);
+        let out = state.prepare_mutation_attr(attr, response.index);
         state.inodes.drop_if_unused(ino);
         drop(state);
         ready.into_iter().for_each(|wake| wake(self));

@@ -35,7 +35,7 @@ const XATTR_CREATE: i32 = 1;
 const XATTR_REPLACE: i32 = 2;
 
 /// Parses the flags of setxattr(2).
-fn how(flags: i32) -> Option<XattrMode> {
+fn parse_xattr_flags(flags: i32) -> Option<XattrMode> {
     match flags {
         0 => Some(XattrMode::Any),
         XATTR_CREATE => Some(XattrMode::Create),
@@ -45,7 +45,7 @@ fn how(flags: i32) -> Option<XattrMode> {
 }
 
 /// Returns `data`, or ERANGE if it exceeds `size`.  A `size` of 0 asks for the length only.
-fn fit(data: &[u8], size: u32) -> Result<&[u8], Errno> {
+fn check_fits(data: &[u8], size: u32) -> Result<&[u8], Errno> {
     if size == 0 || data.len() <= size as usize {
         Ok(data)
     } else {
@@ -74,7 +74,7 @@ impl State {
 
     /// Updates the caches after this mount has changed an extended attribute at log `index`.
     /// Returns whether that cleared a set-ID bit that the kernel still caches.
-    fn xattr_changed(&mut self, attr: &Attr, index: u64, sets_mode: bool) -> bool {
+    fn note_xattr_change(&mut self, attr: &Attr, index: u64, sets_mode: bool) -> bool {
         let stale = self.changes.inode_changed_since(attr.ino, index);
         let suid_cleared = self.inodes.get(attr.ino).is_some_and(|inode| {
             inode.has_xattrs = (!stale && inode.is_newest(index)).then_some(attr.xattrs);
@@ -84,7 +84,7 @@ impl State {
             }
             suid_cleared
         });
-        self.local_inode_change(attr.ino, Some(attr), index);
+        self.note_local_inode_change(attr.ino, Some(attr), index);
         suid_cleared
     }
 }
@@ -108,7 +108,7 @@ impl Ops {
         let name = name.to_vec();
         let op = FsOp::Getxattr { ino, name };
         self.request(cred, op, move |_, response| match response.result {
-            Ok(FsRep::Data { .. }) => reply(fit(response.data, size)),
+            Ok(FsRep::Data { .. }) => reply(check_fits(response.data, size)),
             Ok(_) => unexpected_response(),
             Err(e) => reply(Err(errno(e))),
         });
@@ -121,7 +121,7 @@ impl Ops {
         let cred = caller.cred;
         let op = FsOp::Listxattr { ino };
         self.request(cred, op, move |_, response| match response.result {
-            Ok(FsRep::Data { .. }) => reply(fit(&visible_names(response.data, cred), size)),
+            Ok(FsRep::Data { .. }) => reply(check_fits(&visible_names(response.data, cred), size)),
             Ok(_) => unexpected_response(),
             Err(e) => reply(Err(errno(e))),
         });
@@ -140,7 +140,7 @@ impl Ops {
         position: u32,
         reply: Reply<()>,
     ) {
-        let Some(how) = how(flags).filter(|_| position == 0) else {
+        let Some(how) = parse_xattr_flags(flags).filter(|_| position == 0) else {
             return reply(Err(Errno::EINVAL));
         };
         if value.len() > XATTR_SIZE_MAX {
@@ -233,7 +233,7 @@ impl Ops {
                 Err(e) => return then(ops, Err(errno(e))),
             };
             let mut state = lock(&ops.state);
-            let suid_cleared = state.xattr_changed(&attr, response.index, sets_mode);
+            let suid_cleared = state.note_xattr_change(&attr, response.index, sets_mode);
             // Linux learns the new mode from its next GETATTR.  If that had to invalidate the old
             // attributes, Linux would discard the reply and check permissions against the old mode.
             let cache = state.inodes.kernel_cache(ino).filter(|_| sets_mode);
@@ -264,10 +264,10 @@ mod tests {
 
     #[test]
     fn value_must_fit_the_buffer() {
-        assert_eq!(fit(b"abc", 0), Ok(&b"abc"[..]));
-        assert_eq!(fit(b"abc", 3), Ok(&b"abc"[..]));
-        assert_eq!(fit(b"abc", 2), Err(Errno::ERANGE));
-        assert_eq!(fit(b"", 0), Ok(&b""[..]));
+        assert_eq!(check_fits(b"abc", 0), Ok(&b"abc"[..]));
+        assert_eq!(check_fits(b"abc", 3), Ok(&b"abc"[..]));
+        assert_eq!(check_fits(b"abc", 2), Err(Errno::ERANGE));
+        assert_eq!(check_fits(b"", 0), Ok(&b""[..]));
     }
 
     #[test]
@@ -282,11 +282,11 @@ mod tests {
 
     #[test]
     fn flags() {
-        assert_eq!(how(0), Some(XattrMode::Any));
-        assert_eq!(how(1), Some(XattrMode::Create));
-        assert_eq!(how(2), Some(XattrMode::Replace));
+        assert_eq!(parse_xattr_flags(0), Some(XattrMode::Any));
+        assert_eq!(parse_xattr_flags(1), Some(XattrMode::Create));
+        assert_eq!(parse_xattr_flags(2), Some(XattrMode::Replace));
         for other in [3, 4, -1, i32::MAX] {
-            assert_eq!(how(other), None);
+            assert_eq!(parse_xattr_flags(other), None);
         }
     }
 }

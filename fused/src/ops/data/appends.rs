@@ -160,7 +160,13 @@ impl Appends {
     /// Decides whether a WRITE of `len` bytes at `offset` is an append, which it can be only if
     /// `offset` is the size that `thread` was last sent.  Also forgets the sizes sent so far, which
     /// the WRITE outdates.
-    pub fn place(&mut self, ino: InodeNo, thread: u32, offset: u64, len: usize) -> Placement {
+    pub fn classify_write(
+        &mut self,
+        ino: InodeNo,
+        thread: u32,
+        offset: u64,
+        len: usize,
+    ) -> Placement {
         let Some(file) = self.0.get_mut(&ino) else {
             return Placement::AtOffset;
         };
@@ -198,14 +204,22 @@ mod tests {
     fn an_append_is_at_the_size_that_its_thread_was_sent() {
         let mut appends = Appends::default();
         appends.note_open(INO, 1, true);
-        assert_eq!(appends.place(INO, 1, 0, 10), AtOffset, "no GETATTR");
+        assert_eq!(
+            appends.classify_write(INO, 1, 0, 10),
+            AtOffset,
+            "no GETATTR"
+        );
         appends.note_size(INO, 1, 10);
         appends.note_size(INO, 2, 20);
-        assert_eq!(appends.place(INO, 1, 10, IO_MAX), AtEnd);
-        assert_eq!(appends.place(INO, 1, 10 + IO_MAX as u64, 5), AtEnd);
-        assert_eq!(appends.place(INO, 2, 20, 5), AtOffset, "a write since");
+        assert_eq!(appends.classify_write(INO, 1, 10, IO_MAX), AtEnd);
+        assert_eq!(appends.classify_write(INO, 1, 10 + IO_MAX as u64, 5), AtEnd);
+        assert_eq!(
+            appends.classify_write(INO, 2, 20, 5),
+            AtOffset,
+            "a write since"
+        );
         appends.note_size(INO, 1, 30);
-        assert_eq!(appends.place(INO, 1, 29, 5), AtOffset);
+        assert_eq!(appends.classify_write(INO, 1, 29, 5), AtOffset);
     }
 
     #[test]
@@ -215,11 +229,15 @@ mod tests {
         for (offset, placement) in [(4, AtEnd), (8, AtEnd), (6, AtOffset)] {
             appends.note_possible_size(INO, 1, 4);
             appends.note_possible_size(INO, 1, 8);
-            assert_eq!(appends.place(INO, 1, offset, 5), placement);
+            assert_eq!(appends.classify_write(INO, 1, offset, 5), placement);
         }
         appends.note_possible_size(INO, 1, 4);
         appends.note_size(INO, 1, 8);
-        assert_eq!(appends.place(INO, 1, 4, 5), AtOffset, "a later GETATTR");
+        assert_eq!(
+            appends.classify_write(INO, 1, 4, 5),
+            AtOffset,
+            "a later GETATTR"
+        );
     }
 
     #[test]
@@ -227,7 +245,7 @@ mod tests {
         let mut appends = Appends::default();
         let at_end = |appends: &mut Appends, thread| {
             appends.note_size(INO, thread, 0);
-            appends.place(INO, thread, 0, 1)
+            appends.classify_write(INO, thread, 0, 1)
         };
         appends.note_open(INO, 1, false);
         assert_eq!(at_end(&mut appends, 2), AtOffset, "no other open");

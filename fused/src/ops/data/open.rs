@@ -74,7 +74,7 @@ impl State {
         let may_map = self.data.cannot_map_direct && flags & libc::O_ACCMODE != libc::O_WRONLY;
         let appends = flags & libc::O_APPEND != 0 && (write || !may_map);
         let direct = self.strict || appends || (!may_map && (flags & O_DIRECT != 0 || uncacheable));
-        inode.active().opens += 1;
+        inode.activate().opens += 1;
         let fh = self.handles.open(Handle::new(ino, write, sync, direct));
         OpenOut {
             fh,
@@ -111,7 +111,7 @@ impl State {
 
     /// Records the data version of a file being opened.  Returns whether the kernel may keep its
     /// page cache: the version is unchanged, and no page invalidation is being delayed.
-    pub(in crate::ops) fn may_keep_cache(&mut self, attr: &Attr) -> bool {
+    pub(in crate::ops) fn revalidate_page_cache(&mut self, attr: &Attr) -> bool {
         let version = Some(attr.data_version);
         let inode = self.inodes.get_or_new(attr.ino);
         let is_same = std::mem::replace(&mut inode.version, version) == version;
@@ -312,7 +312,8 @@ impl Ops {
             self.release_inode(ino);
             return reply(Err(Errno::EOPNOTSUPP));
         }
-        let keep_cache = state.may_keep_cache(&attr) && state.cache_mode == CacheMode::Kernel;
+        let keep_cache =
+            state.revalidate_page_cache(&attr) && state.cache_mode == CacheMode::Kernel;
         let mut opened = state.open_handle(ino, flags);
         // With cluster-wide locks, any close may have to unlock.
         opened.no_flush &= self.mount.local_lock;
@@ -322,7 +323,7 @@ impl Ops {
         let suid_cleared = state.inodes.get_or_new(ino).record_unsent(&attr, index);
         opened.keep_cache = keep_cache && !state.must_see_reads(&self.mount, ino, flags);
         if state.cache_mode == CacheMode::Fused {
-            state.attr_out(attr, index);
+            state.prepare_attr(attr, index);
             state.note_append_flag(pid, ino, flags);
         }
         if suid_cleared {

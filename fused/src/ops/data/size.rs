@@ -63,7 +63,7 @@ impl Ops {
             }
         }
         if let Some(ino) = state.data.threads.take_finished_check(pid) {
-            self.size_checked(state, ino);
+            self.count_size_check_end(state, ino);
         }
     }
 
@@ -71,12 +71,12 @@ impl Ops {
     pub fn end_size_check(&self, pid: u32, ino: InodeNo) {
         let mut state = lock(&self.state);
         if state.data.threads.end_size_check(pid, ino) {
-            self.size_checked(state, ino);
+            self.count_size_check_end(state, ino);
         }
     }
 
     /// Counts a size check of `ino` as ended.  After the last, sends the postponed invalidation.
-    fn size_checked(&self, mut state: Locked, ino: InodeNo) {
+    fn count_size_check_end(&self, mut state: Locked, ino: InodeNo) {
         let inode = state.inodes.get(ino);
         if inode.is_some_and(|inode| inode.kernel_cache.end_size_check()) {
             drop(state);
@@ -86,12 +86,12 @@ impl Ops {
 
     /// Records that the kernel has processed an invalidation of `ino`.  If no other is queued,
     /// notes the logical time: Linux accepts attributes only for requests sent after it.
-    pub fn notified(&self, ino: InodeNo) {
+    pub fn note_inode_notified(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
         let now = state.data.threads.tick();
         let cache = state.inodes.kernel_cache(ino);
         if let Some(cache) = cache.filter(|_| !self.invalidations.is_queued(ino)) {
-            cache.notified(now);
+            cache.note_notified(now);
         }
     }
 
@@ -266,7 +266,7 @@ impl Ops {
         let cache = inodes.kernel_cache(ino).filter(|c| c.is_uncacheable());
         let before = cache.and_then(|c| data.threads.begin_size_check(pid, ino, c, Instant::now()));
         match before {
-            Some(before) => self.size_checked(state, before),
+            Some(before) => self.count_size_check_end(state, before),
             None => drop(state),
         }
         self.after_inode_notified(ino, ticket, then);

@@ -156,7 +156,7 @@ impl Ops {
         let inode = state.inodes.get_or_new(ino);
         let suid_cleared = inode.record_write(&attr, response.index, end);
         state.inodes.drop_if_unused(ino);
-        state.local_inode_change(ino, Some(&attr), response.index);
+        state.note_local_inode_change(ino, Some(&attr), response.index);
         drop(state);
         ready.into_iter().for_each(|wake| wake(self));
         if suid_cleared {

@@ -125,7 +125,7 @@ impl State {
     /// Stores the data in fused's memory, or discards it, if `write` is the writeback of an SQLite
     /// index (`keep_index`).  Returns true if that completes the write, so that it is not sent to
     /// raftd.
-    fn keeps_writeback(&mut self, write: &WriteIn<'_>) -> bool {
+    fn absorb_index_writeback(&mut self, write: &WriteIn<'_>) -> bool {
         write.mapped && self.keep_index(write.at.ino, write.at.offset, write.data)
     }
 
@@ -144,7 +144,11 @@ impl Ops {
     pub fn recognize_append(&self, pid: u32, write: &mut WriteIn<'_>) {
         let FilePos { ino, offset, .. } = write.at;
         let len = write.data.len();
-        match lock(&self.state).data.appends.place(ino, pid, offset, len) {
+        match lock(&self.state)
+            .data
+            .appends
+            .classify_write(ino, pid, offset, len)
+        {
             Placement::AtOffset => (),
             Placement::AtEnd => write.flags |= libc::O_APPEND,
             Placement::Ambiguous => {
@@ -166,7 +170,7 @@ impl Ops {
             return reply(Err(Errno::EINVAL));
         }
         if !self.throttle_write(deadline) {
-            if lock(&self.state).keeps_writeback(&write) {
+            if lock(&self.state).absorb_index_writeback(&write) {
                 return reply(Ok(write.data.len() as u32));
             }
             return self.fail_write(&write, FsError::Io, reply);
@@ -202,7 +206,7 @@ impl Ops {
             return self.fail_write(&write, FsError::Io, reply);
         }
         let awaits_lease = state.awaits_lease(ino, (!write.mapped).then_some(fh));
-        if !awaits_lease && state.keeps_writeback(&write) {
+        if !awaits_lease && state.absorb_index_writeback(&write) {
             drop(state);
             return reply(Ok(write.data.len() as u32));
         }
@@ -451,7 +455,7 @@ impl Ops {
         let from = offset.min(write.offset);
         let has_pages = write.direct && inode.kernel_cache.has_pages(from);
         state.inodes.drop_if_unused(ino);
-        state.local_inode_change(ino, Some(&attr), response.index);
+        state.note_local_inode_change(ino, Some(&attr), response.index);
         let stale_pages = has_pages || (write.append && offset != write.offset);
         if stale_pages {
             self.drop_cached_inode(&mut state, ino, Some(from));
@@ -534,7 +538,7 @@ impl Ops {
     pub fn flush(&self, caller: Caller, ino: InodeNo, fh: Fh, owner: u64, reply: Reply<()>) {
         self.end_size_check(caller.pid, ino);
         let finish = move |ops: &Ops| ops.finish_flush(caller, ino, fh, owner, reply);
-        self.close_fenced(fh, owner, finish);
+        self.begin_fenced_flush(fh, owner, finish);
     }
 
     /// Continues `flush` once any fence of the handle has been dealt with (locks/fence.rs): unlocks

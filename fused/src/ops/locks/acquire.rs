@@ -130,7 +130,7 @@ impl Ops {
                 }
             });
         }
-        if state.handles.has_lost_lock(fh) || state.joins_failed(&lock_in) {
+        if state.handles.has_lost_lock(fh) || state.would_join_failed_index(&lock_in) {
             drop(state);
             return self.end_lock(call, Err(Errno::EIO));
         }
@@ -149,7 +149,8 @@ impl Ops {
         if let (Some(need), Err(step)) = (need, admitted) {
             let again = move |ops: &Ops, result: Result<(), Errno>| match result {
                 Ok(()) => ops.prepare_lock(call),
-                Err(_) => ops.refuse(&lock_in, need, move |ops, _| ops.end_lock(call, result)),
+                Err(_) => ops
+                    .refuse_without_guard(&lock_in, need, move |ops, _| ops.end_lock(call, result)),
             };
             return self.seek_guard(state, need, step, Box::new(again));
         }
@@ -213,7 +214,7 @@ impl Ops {
         let mut state = lock(&self.state);
         let waiter = state.locks.waiters.remove(&call.id);
         if let Some(holder) = holder {
-            state.locks.owners.granted(ino, owner, fh);
+            state.locks.owners.note_grant(ino, owner, fh);
             self.add_holder(&mut state, ino, owner, holder);
             state.locks.owners.add_range(ino, owner, call.lock_in.range);
             if call.guard.is_some() && call.lock_in.range.is_within(&LockRange::SQLITE_DATABASE) {
@@ -346,10 +347,10 @@ impl Ops {
         let state = lock(&self.state);
         let answer = if state.is_index_lock(lock_in.ino, lock_in.range) {
             Some(Ok(state.index_conflict(&lock_in)))
-        } else if state.joins_failed(&lock_in) {
+        } else if state.would_join_failed_index(&lock_in) {
             Some(Err(Errno::EIO))
         } else {
-            state.hides_connections(&lock_in).then_some(Ok(None))
+            state.must_hide_connections(&lock_in).then_some(Ok(None))
         };
         let need = state
             .needed_guard(&lock_in)
@@ -362,7 +363,7 @@ impl Ops {
             let refusal = Ok(Some(LockInfo { range, kind, pid }));
             let again = move |ops: &Ops, result| match result {
                 Ok(()) => ops.test_lock(cred, lock_in, reply),
-                Err(_) => ops.refuse(&lock_in, need, move |_, _| reply(refusal)),
+                Err(_) => ops.refuse_without_guard(&lock_in, need, move |_, _| reply(refusal)),
             };
             return self.seek_guard(state, need, Step::Change, Box::new(again));
         }

@@ -61,7 +61,7 @@ impl Ops {
         let done = move |ops: &Ops, response: Response<'_>| {
             let mut state = lock(&ops.state);
             if response.result.is_ok() {
-                state.locks.owners.granted(ino, EXEC_OWNER, fh);
+                state.locks.owners.note_grant(ino, EXEC_OWNER, fh);
                 state
                     .locks
                     .owners

@@ -222,7 +222,7 @@ impl Ops {
 
     /// Begins a FLUSH of `fh` by `owner`.  If that may end a fence, `then` is called only after the
     /// dirty pages of the fenced mappings have been refused.
-    pub(in crate::ops) fn close_fenced(
+    pub(in crate::ops) fn begin_fenced_flush(
         &self,
         fh: Fh,
         owner: u64,

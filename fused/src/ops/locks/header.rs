@@ -55,7 +55,7 @@ fn word(bytes: &[u8], at: usize) -> Option<[u8; 4]> {
 
 /// Completes an index header from its first 40 bytes: appends SQLite's checksum of them, and
 /// repeats the result, since SQLite keeps two copies.
-fn seal(fields: &[u8]) -> Vec<u8> {
+fn complete_header(fields: &[u8]) -> Vec<u8> {
     let words = fields.chunks(4).filter_map(|bytes| word(bytes, 0));
     let add =
         |(a, b): (u32, u32), word| (b, u32::from_ne_bytes(word).wrapping_add(a).wrapping_add(b));
@@ -66,9 +66,9 @@ fn seal(fields: &[u8]) -> Vec<u8> {
 }
 
 /// The index header that SQLite leaves when it restarts the log: no frames, and a new salt.
-pub(super) fn restarted() -> Vec<u8> {
+pub(super) fn empty_log_header() -> Vec<u8> {
     let salt = RandomState::new().hash_one(()).to_ne_bytes();
-    seal(&[&VERSION.to_ne_bytes()[..], &[0; 8], &[1], &[0; 19], &salt].concat())
+    complete_header(&[&VERSION.to_ne_bytes()[..], &[0; 8], &[1], &[0; 19], &salt].concat())
 }
 
 /// The offset in the log after the last frame that the header of `index` counts.  None if the
@@ -86,7 +86,7 @@ pub(super) fn indexed_end(index: &[u8]) -> Option<u64> {
 fn checkpointed_end(index: &[u8], log: &[u8]) -> Option<u64> {
     let frames = u32::from_ne_bytes(word(index, 16)?);
     let frame = FRAME_HEADER + u64::from(u32::from_be_bytes(word(log, 8)?));
-    let is_checkpointed = index.starts_with(&seal(index.get(..40)?))
+    let is_checkpointed = index.starts_with(&complete_header(index.get(..40)?))
         && word(index, 0)? == VERSION.to_ne_bytes()
         && index.get(32..40)? == log.get(16..24)?
         && word(index, 96)? == frames.to_ne_bytes();
@@ -101,12 +101,12 @@ impl<F: FnOnce(&Ops, Result<Vec<u8>, Errno>) + Send + 'static> OnBytes for F {}
 
 impl Ops {
     /// Chooses the header with which this mount resets its index of the log `wal`, and passes it to
-    /// `then`.  That is `restarted` if the log is empty or fully checkpointed, and otherwise no
-    /// bytes: an invalid header, which makes SQLite rebuild the index.  The stored index may be of
+    /// `then`.  That is `empty_log_header` if the log is empty or fully checkpointed, and otherwise
+    /// no bytes: an invalid header, which makes SQLite rebuild the index.  The stored index may be of
     /// any age, so its claim of a checkpoint counts only if the log has no further frame.
     pub(super) fn new_header(&self, wal: InodeNo, index: InodeNo, then: impl OnBytes) {
         let end = move |ops: &Ops, is_empty: Result<bool, Errno>| {
-            let header = |is_empty: bool| is_empty.then(restarted).unwrap_or_default();
+            let header = |is_empty: bool| is_empty.then(empty_log_header).unwrap_or_default();
             then(ops, is_empty.map(header));
         };
         self.read_bytes(wal, 0, LOG_HEADER + 1, move |ops, log| match log {

@@ -18,7 +18,7 @@
 //! cluster-wide locks they would keep one mount from rebuilding its index while another waits to
 //! write.  raftd still grants them under a guard from release 0.2.0, which lacks `WAL_USER`.
 
-use super::sqlite::{recorded, CHECKPOINT, GUARD_OWNER, TRANSACTION, WRITE};
+use super::sqlite::{recorded_range, CHECKPOINT, GUARD_OWNER, TRANSACTION, WRITE};
 use super::LockIn;
 use crate::ops::State;
 use common::fs::InodeNo;
@@ -46,7 +46,10 @@ impl State {
             range = LockRange::new(WRITE.start, CHECKPOINT.end);
         }
         let is_held = |kind: &LockKind| {
-            let mut holders = self.locks.owners.holders_of(ino, recorded(range, *kind));
+            let mut holders = self
+                .locks
+                .owners
+                .holders_of(ino, recorded_range(range, *kind));
             holders.any(|owner| owner != request.owner)
         };
         let kinds = [
@@ -63,17 +66,17 @@ impl State {
 
     /// Grants a lock on an SQLite index, which the caller has checked with `index_conflict`.  Every
     /// lock is recorded in the range for shared locks, and an exclusive one in a second range too
-    /// (`recorded`).
+    /// (`recorded_range`).
     pub(super) fn lock_index(&mut self, request: &LockIn) {
         let LockIn {
             ino, owner, range, ..
         } = *request;
         let owners = &mut self.locks.owners;
-        owners.granted(ino, owner, request.fh);
-        owners.add_range(ino, owner, recorded(range, Shared));
+        owners.note_grant(ino, owner, request.fh);
+        owners.add_range(ino, owner, recorded_range(range, Shared));
         match request.kind {
-            Exclusive => owners.add_range(ino, owner, recorded(range, Exclusive)),
-            Shared => owners.remove_range(ino, owner, recorded(range, Exclusive)),
+            Exclusive => owners.add_range(ino, owner, recorded_range(range, Exclusive)),
+            Shared => owners.remove_range(ino, owner, recorded_range(range, Exclusive)),
         }
     }
 
@@ -85,7 +88,7 @@ impl State {
         {
             self.locks
                 .owners
-                .remove_range(ino, owner, recorded(range, kind));
+                .remove_range(ino, owner, recorded_range(range, kind));
         }
     }
 }

@@ -78,7 +78,7 @@ pub(super) struct Locks {
 impl Locks {
     /// Records a FLUSH of `fh` by `owner`, and returns whether that owner must be unlocked.
     pub(super) fn note_flush(&mut self, ino: InodeNo, fh: Fh, owner: u64) -> bool {
-        self.owners.flushed(ino, fh);
+        self.owners.note_flush(ino, fh);
         self.owners.has(ino, owner)
     }
 
@@ -107,7 +107,7 @@ impl Locks {
         holders: &[(InodeNo, u64, Holder)],
     ) {
         for &(ino, owner, fh) in handles {
-            self.owners.granted(ino, owner, fh);
+            self.owners.note_grant(ino, owner, fh);
         }
         for &(ino, owner, range) in ranges {
             self.owners.add_range(ino, owner, range);

@@ -203,7 +203,7 @@ impl<W> LockOwners<W> {
     }
 
     /// Records a grant.  `fh` is registered again, since a close may have removed it meanwhile.
-    pub fn granted(&mut self, ino: InodeNo, owner: u64, fh: Fh) {
+    pub fn note_grant(&mut self, ino: InodeNo, owner: u64, fh: Fh) {
         self.entry(ino, owner, fh).may_hold = true;
     }
 
@@ -323,7 +323,7 @@ impl<W> LockOwners<W> {
     }
 
     /// Records that `fh` is released.  Returns the owners with no handle left, to be unlocked.
-    pub fn released(&mut self, ino: InodeNo, fh: Fh) -> Vec<u64> {
+    pub fn note_release(&mut self, ino: InodeNo, fh: Fh) -> Vec<u64> {
         self.retain_closing(ino, |closing, _| closing != fh);
         let owners = self.handles.remove(&fh).unwrap_or_default();
         let is_last = |owner: &u64| {
@@ -336,7 +336,7 @@ impl<W> LockOwners<W> {
     }
 
     /// Records a FLUSH of `fh`, if locks depend on that handle.
-    pub fn flushed(&mut self, ino: InodeNo, fh: Fh) {
+    pub fn note_flush(&mut self, ino: InodeNo, fh: Fh) {
         if self.has_handle(fh) {
             let serial = self.next_serial();
             self.closing.entry(ino).or_default().insert(fh, serial);
@@ -350,7 +350,7 @@ impl<W> LockOwners<W> {
 
     /// Stops expecting a RELEASE for the FLUSHes of `ino` up to serial number `last`: each has
     /// closed only one of several descriptors.
-    pub fn stays_open(&mut self, ino: InodeNo, last: Serial) {
+    pub fn stop_expecting_release(&mut self, ino: InodeNo, last: Serial) {
         self.retain_closing(ino, |_, serial| serial > last);
     }
 
@@ -432,7 +432,7 @@ mod tests {
 
     fn lock(owners: &mut LockOwners<u32>, owner: u64, fh: Fh, is_reported: bool) -> bool {
         owners.begin_request(INO, owner, fh);
-        owners.granted(INO, owner, fh);
+        owners.note_grant(INO, owner, fh);
         owners.end_request(INO, owner, is_reported)
     }
 
@@ -445,9 +445,9 @@ mod tests {
         assert!(!owners.has(INO, 7) && !owners.adopt(INO, 7));
 
         assert!(!lock(&mut owners, 7, A, true) && !lock(&mut owners, 7, B, true));
-        assert!(owners.released(INO, A).is_empty(), "B is open");
-        assert!(owners.released(INO, A).is_empty());
-        assert_eq!(owners.released(INO, B), [7]);
+        assert!(owners.note_release(INO, A).is_empty(), "B is open");
+        assert!(owners.note_release(INO, A).is_empty());
+        assert_eq!(owners.note_release(INO, B), [7]);
 
         owners.begin_request(INO, 7, A);
         assert_eq!(Vec::from_iter(owners.handles_of(INO, 7)), [A]);
@@ -467,7 +467,7 @@ mod tests {
             let restarted = owners.begin_request(INO, 7, A);
             assert!(!lock(&mut owners, 7, A, false));
             assert!(!owners.is_sole_request(INO, 7, restarted));
-            owners.granted(INO, 7, A);
+            owners.note_grant(INO, 7, A);
             assert_eq!(owners.end_request(INO, 7, is_reported), !is_reported);
         }
         assert!(!lock(&mut owners, 7, A, false) && owners.may_hold(INO, 7));
@@ -501,13 +501,13 @@ mod tests {
     fn closes_and_unlocks_to_wait_for() {
         let mut owners = LockOwners::default();
         lock(&mut owners, 7, A, true);
-        owners.flushed(INO, B);
+        owners.note_flush(INO, B);
         assert!(!owners.is_closing(INO));
         let before = owners.next_serial();
-        owners.flushed(INO, A);
-        owners.stays_open(INO, before);
+        owners.note_flush(INO, A);
+        owners.stop_expecting_release(INO, before);
         assert!(owners.is_closing(INO));
-        assert_eq!(owners.released(INO, A), [7]);
+        assert_eq!(owners.note_release(INO, A), [7]);
         assert!(!owners.is_closing(INO));
 
         let unlock = owners.begin_unlock(INO, 7);

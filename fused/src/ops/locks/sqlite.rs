@@ -72,7 +72,7 @@ pub(super) fn guard_end(kind: LockKind) -> LockRange {
 /// Translates a lock on `range` of an SQLite index, which the mount grants itself, to the range
 /// under which the table of owners records it.  That table stores no kinds, so byte N is at offset
 /// N in `LOCAL`, and for an exclusive lock also 128 bytes later.
-pub(super) fn recorded(range: LockRange, kind: LockKind) -> LockRange {
+pub(super) fn recorded_range(range: LockRange, kind: LockKind) -> LockRange {
     let base = LOCAL.start + u64::from(kind == Exclusive) * (TRANSACTION.end + 1);
     LockRange::new(base + range.start, base + range.end.min(TRANSACTION.end))
 }
@@ -82,14 +82,14 @@ pub(super) fn recorded(range: LockRange, kind: LockKind) -> LockRange {
 pub(super) fn blocking_locks(wanted: LockKind, awaits_read: bool) -> LockRange {
     let first = if awaits_read { CHECKPOINT } else { WRITE };
     let last = if wanted == Shared { CHECKPOINT } else { READ };
-    recorded(LockRange::new(first.start, last.end), Shared)
+    recorded_range(LockRange::new(first.start, last.end), Shared)
 }
 
 impl State {
     /// The file in the same directory whose name is that of `ino` with the suffix `from` replaced
     /// by `to`, such as X-wal for X-shm.  Only names that the kernel has cached are found.
     pub(super) fn sibling(&self, ino: InodeNo, from: &[u8], to: &[u8]) -> Option<InodeNo> {
-        self.names.of(ino).find_map(|(parent, name)| {
+        self.names.names_of(ino).find_map(|(parent, name)| {
             let name = [name.strip_suffix(from)?, to].concat();
             self.names.target(*parent, &name)
         })
@@ -110,7 +110,8 @@ impl State {
     /// If `ino` is an SQLite index (X-shm), its log (X-wal), provided that this mount has that
     /// open.
     pub(super) fn log_of(&self, ino: InodeNo) -> Option<InodeNo> {
-        let is_open = |wal: &InodeNo| self.uses_log(*wal) || !self.handles.usable(*wal).is_empty();
+        let is_open =
+            |wal: &InodeNo| self.uses_log(*wal) || !self.handles.without_lost_lock(*wal).is_empty();
         let named = self.sibling(ino, b"-shm", b"-wal").filter(is_open);
         let mut turns = self.locks.turns.iter();
         named.or_else(|| Some(*turns.find(|(_, turn)| turn.index == Some(ino))?.0))
@@ -142,7 +143,7 @@ impl State {
             return None;
         }
         let holds = |range| self.locks.owners.holds(ino, request.owner, range);
-        let holds = |range| holds(recorded(range, Shared)) || holds(range);
+        let holds = |range| holds(recorded_range(range, Shared)) || holds(range);
         let writes = match request.kind {
             Exclusive => range == CHECKPOINT || range == WRITE && holds(READ),
             Shared => range.is_within(&READ) && holds(WRITE),
@@ -162,7 +163,7 @@ impl State {
     /// Whether the GETLK `probe`, with which SQLite looks for other connections, must be told that
     /// there are none, although other mounts may have some.  A process that cannot write the index
     /// cannot rebuild it either, but if it finds no connection it keeps an index in its own memory.
-    pub(super) fn hides_connections(&self, probe: &LockIn) -> bool {
+    pub(super) fn must_hide_connections(&self, probe: &LockIn) -> bool {
         probe.range == IN_USE
             && !self.handles.has_writer(probe.ino)
             && self.log_of(probe.ino).is_some()
@@ -172,7 +173,7 @@ impl State {
     /// Whether a process has `index` open read-only, and so may keep an index in its own memory
     /// instead.  Such a process reads even checkpointed frames from the log.
     pub(super) fn has_memory_index(&self, index: InodeNo) -> bool {
-        let mut handles = self.handles.usable(index).into_iter();
+        let mut handles = self.handles.without_lost_lock(index).into_iter();
         handles.any(|fh| self.handles.get(fh).is_some_and(|handle| !handle.write))
     }
 
@@ -189,8 +190,8 @@ impl State {
     /// closed, and its loss fails them all.
     pub(super) fn extend_guard(&mut self, ino: InodeNo) {
         if self.uses_log(ino) {
-            for fh in self.handles.usable(ino) {
-                self.locks.owners.granted(ino, GUARD_OWNER, fh);
+            for fh in self.handles.without_lost_lock(ino) {
+                self.locks.owners.note_grant(ino, GUARD_OWNER, fh);
             }
         }
     }
@@ -214,7 +215,7 @@ impl State {
 
     /// Whether `request` is that of a new SQLite connection to an index whose existing connections
     /// have failed.  It must be refused, because it would trust their index.
-    pub(super) fn joins_failed(&self, request: &LockIn) -> bool {
+    pub(super) fn would_join_failed_index(&self, request: &LockIn) -> bool {
         request.range == IN_USE
             && self.locks.owners.holders().into_iter().any(|(ino, owner)| {
                 let mut handles = self.locks.owners.handles_of(ino, owner);
@@ -226,7 +227,7 @@ impl State {
     /// lock.
     pub(super) fn fail_handles(&mut self, ino: InodeNo) {
         self.extend_guard(ino);
-        for fh in self.handles.usable(ino) {
+        for fh in self.handles.without_lost_lock(ino) {
             self.handles.set_lost_lock(fh);
         }
     }

@@ -212,7 +212,7 @@ impl Ops {
     /// Calls `refuse` to fail a lock `request` that has not got the guard that it needs.  If SQLite
     /// will repeat the request, that is delayed by `RETRY`, so that its limited attempts last
     /// longer.
-    pub(super) fn refuse(&self, request: &LockIn, need: Need, refuse: impl OnResume) {
+    pub(super) fn refuse_without_guard(&self, request: &LockIn, need: Need, refuse: impl OnResume) {
         let mut state = lock(&self.state);
         if let Some(turn) = state.locks.turns.get_mut(&need.wal) {
             turn.awaits_read |= (request.kind, need.kind) == (Shared, Exclusive);
@@ -288,7 +288,7 @@ impl Ops {
         kind: LockKind,
         then: Box<dyn OnResume>,
     ) {
-        let Some(fh) = state.handles.usable(ino).pop() else {
+        let Some(fh) = state.handles.without_lost_lock(ino).pop() else {
             drop(state);
             return then(self, Err(Errno::EIO));
         };
@@ -456,7 +456,10 @@ impl Ops {
         let recall =
             recall.filter(|(index, wanted)| !state.is_in_transaction(wal, *index, *wanted));
         match (recall, idle_at.filter(|at| *at > Instant::now())) {
-            _ if is_unused && !state.uses_log(wal) && state.handles.usable(wal).is_empty() => {
+            _ if is_unused
+                && !state.uses_log(wal)
+                && state.handles.without_lost_lock(wal).is_empty() =>
+            {
                 let index = state.locks.turns.remove(&wal).and_then(|turn| turn.index);
                 index.inspect(|index| state.locks.unwritten.remove(*index, 0..u64::MAX));
                 drop(state);
@@ -491,7 +494,7 @@ impl Ops {
     /// and otherwise unlocks it.  If the log may have frames that the index lacks, the recall is
     /// handled again as that of a writer.
     fn release_guard(&self, mut state: Locked, wal: InodeNo, index: InodeNo, wanted: LockKind) {
-        let has_failed = state.handles.usable(wal).is_empty();
+        let has_failed = state.handles.without_lost_lock(wal).is_empty();
         let is_downgrade = wanted == Shared && state.has_guard(wal, Shared) && !has_failed;
         if is_downgrade && state.has_guard(wal, Exclusive) && state.has_unindexed_frames(wal) {
             let turn = state.turn(wal);
@@ -522,7 +525,10 @@ impl Ops {
             .remove_range(wal, GUARD_OWNER, LockRange::WAL_GUARD);
         // The next guard replaces this header before it is used.  It need only be valid, or the holder
         // of `WRITE` would decide on a rebuild now.
-        state.locks.unwritten.reset(index, &header::restarted());
+        state
+            .locks
+            .unwritten
+            .reset(index, &header::empty_log_header());
         self.unlock_range(
             state,
             wal,

@@ -136,7 +136,7 @@ impl Ops {
         }
         state.extend_guard(ino);
         let mut unlocks = Vec::new();
-        for owner in state.locks.owners.released(ino, fh) {
+        for owner in state.locks.owners.note_release(ino, fh) {
             unlocks.push(Unlock::begin_all(&mut state, ino, owner));
         }
         state.release_index(ino);
@@ -259,7 +259,7 @@ impl Ops {
     /// Handles the timeout of a wait for RELEASE: the closes up to `last` have caused none.
     fn end_release_wait(&self, ino: InodeNo, last: Serial) {
         let mut state = lock(&self.state);
-        state.locks.owners.stays_open(ino, last);
+        state.locks.owners.stop_expecting_release(ino, last);
         let mut waiters = state.locks.release_waiters.remove(&ino).unwrap_or_default();
         waiters.retain(|id| state.inflight.get(*id).is_some());
         if !waiters.is_empty() {

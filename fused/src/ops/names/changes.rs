@@ -54,18 +54,18 @@ impl State {
     pub(in crate::ops) fn drop_cached(&mut self, op: &FsOp, index: u64) {
         let removes = op.edit().removes_names();
         for (parent, name) in op.edit().names() {
-            self.local_inode_change(parent, None, index);
+            self.note_local_inode_change(parent, None, index);
             self.names.missing.remove(parent, name);
             if self.cache_mode == CacheMode::Kernel {
                 if let Some(before) = removes.then(|| self.names.target(parent, name)).flatten() {
-                    self.local_inode_change(before, None, index);
+                    self.note_local_inode_change(before, None, index);
                 }
                 continue;
             }
             let next = self.inflight.next_id();
             self.changes.record_name(parent, name, index, next);
             match self.names.name_cache.take(parent, name) {
-                Some(Some(before)) if removes => self.local_inode_change(before, None, index),
+                Some(Some(before)) if removes => self.note_local_inode_change(before, None, index),
                 // The name was not cached, so any inode may be the one that lost a link.
                 None if removes => {
                     self.changes.record_all(index);
@@ -75,7 +75,7 @@ impl State {
             }
         }
         if let Some(ino) = op.edit().inode() {
-            self.local_inode_change(ino, None, index);
+            self.note_local_inode_change(ino, None, index);
         }
     }
 }
@@ -145,7 +145,7 @@ impl Ops {
 
     /// Whether the kernel may have cached a listing of `dir`.  This also records the listing as
     /// dropped, so after a true result the caller must invalidate it.
-    pub fn take_listed(&self, dir: InodeNo) -> bool {
+    pub fn take_cached_listing(&self, dir: InodeNo) -> bool {
         let mut state = lock(&self.state);
         let listed = state.inodes.get(dir).map(|inode| &mut inode.listed);
         let listed = listed.is_some_and(std::mem::take);

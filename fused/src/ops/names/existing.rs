@@ -63,7 +63,7 @@ impl Ops {
                 Ok(rep) => attr_of(rep),
                 Err(FsError::NotFound) => return ops.send_create_file(create),
                 Err(e) => {
-                    let failed = ops.or_retry(create.caller.pid, Err(e), Errno::ENOENT);
+                    let failed = ops.retry_stale_once(create.caller.pid, Err(e), Errno::ENOENT);
                     return (create.then)(ops, failed);
                 }
             };
@@ -187,7 +187,7 @@ impl Ops {
                 lock(&ops.state).note_setattr(&attr, response.index);
             }
             let at = Dentry::new(create.parent, &create.name);
-            let mut entry = ops.entry_out(create.caller.pid, at, attr, as_of);
+            let mut entry = ops.prepare_entry(create.caller.pid, at, attr, as_of);
             let mut state = lock(&ops.state);
             // Linux accepts these attributes even if the inode was invalidated meanwhile.
             entry.attr_ttl = Ttl::ZERO;
@@ -195,7 +195,7 @@ impl Ops {
                 .inodes
                 .get_or_new(ino)
                 .kernel_cache
-                .local_change(Instant::now());
+                .note_local_change(Instant::now());
             // The pin of the lookup becomes that of the handle.
             let mut opened = state.open_handle(ino, create.flags);
             opened.no_flush = false;
@@ -211,7 +211,7 @@ impl Ops {
         let failed = match e {
             FsError::Busy => Err(Errno::ETXTBSY),
             FsError::NoPermission => {
-                self.or_retry(create.caller.pid, Err(FsError::Stale), Errno::EACCES)
+                self.retry_stale_once(create.caller.pid, Err(FsError::Stale), Errno::EACCES)
             }
             e => Err(errno(e)),
         };

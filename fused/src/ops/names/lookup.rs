@@ -81,7 +81,7 @@ impl Ops {
         };
         let mut state = lock(&self.state);
         let is_following = state.is_lookup_process(caller.cred.uid);
-        let cached = is_following.then(|| state.names.followed(at));
+        let cached = is_following.then(|| state.names.answer_for_lookup_process(at));
         drop(state);
         if let Some(cached) = cached {
             return self.lookup_to_follow(lookup, cached);
@@ -129,14 +129,14 @@ impl Ops {
             let mut state = lock(&ops.state);
             let names = &state.names;
             let at = Dentry::new(lookup.parent, &lookup.name);
-            if names.target(at.parent, at.name).is_none() && names.aliased(at).is_some() {
+            if names.target(at.parent, at.name).is_none() && names.dir_with_alias(at).is_some() {
                 // The kernel moves the directory to its alias.
                 drop(state);
                 return ops.reply_found(lookup, attr, as_of);
             }
             let dentry = names.dentries.get(at.parent, at.name);
             let is_revalidation = state.names.gates.stale_target(at).is_some();
-            let mut entry = EntryOut::from(state.attr_out_of_lookup(attr, as_of));
+            let mut entry = EntryOut::from(state.prepare_lookup_attr(attr, as_of));
             if has_mounts && dentry.is_some_and(|it| it.is_stale) {
                 entry.entry_ttl = Ttl::after(SHORT_TTL);
             }
@@ -204,7 +204,7 @@ impl Ops {
     fn reply_found(&self, lookup: Lookup, attr: Attr, as_of: AsOf) {
         let pid = lookup.caller.pid;
         let at = Dentry::new(lookup.parent, &lookup.name);
-        let entry = self.entry_out(pid, at, attr, as_of);
+        let entry = self.prepare_entry(pid, at, attr, as_of);
         lock(&self.state).note_attr_reply(pid, entry.attr.ino, as_of.index);
         (lookup.reply)(Ok(entry));
     }
@@ -233,7 +233,7 @@ impl Ops {
             drop(state);
             return self.reply_error(lookup, e);
         };
-        state.inodes.looked_up(attr.ino);
+        state.inodes.note_lookup(attr.ino);
         let walk = state.names.walks.note_lookup(lookup.caller.pid, false);
         walk.found = Some(attr.ino);
         walk.error = Some(e);
@@ -272,7 +272,7 @@ impl Ops {
     }
 
     /// Builds the reply for a name that resolved to `attr`, and counts a lookup.
-    pub(in crate::ops) fn entry_out(
+    pub(in crate::ops) fn prepare_entry(
         &self,
         pid: u32,
         at: Dentry,
@@ -280,10 +280,10 @@ impl Ops {
         as_of: AsOf,
     ) -> EntryOut {
         let mut state = lock(&self.state);
-        let out = state.attr_out_of_lookup(attr, as_of);
+        let out = state.prepare_lookup_attr(attr, as_of);
         let attr = &out.attr;
         state.cache_lookup(at, Some(attr.ino), as_of.index);
-        let entry_ttl = self.send_name(&mut state, at, attr, as_of);
+        let entry_ttl = self.note_name_sent(&mut state, at, attr, as_of);
         self.prune_if_needed(&mut state);
         drop(state);
         self.note_parent(pid, at.parent, attr);
@@ -314,7 +314,7 @@ impl Ops {
                 Err(e) => return reply(Err(errno(e))),
             };
             let mut state = lock(&ops.state);
-            let out = state.attr_out_of_lookup(attr, as_of);
+            let out = state.prepare_lookup_attr(attr, as_of);
             ops.prune_if_needed(&mut state);
             drop(state);
             reply(Ok(out.into()));

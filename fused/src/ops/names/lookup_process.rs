@@ -165,7 +165,8 @@ impl Ops {
     /// Begins to use the lookup process, once INIT has shown which kind it is.
     pub fn start_lookups(self: &Arc<Self>) {
         let mut state = lock(&self.state);
-        let (Some(socket), ops) = (state.names.open_parents.lookups(), self.clone()) else {
+        let (Some(socket), ops) = (state.names.open_parents.clone_lookup_socket(), self.clone())
+        else {
             return;
         };
         if state.cache_mode == CacheMode::Fused {

@@ -87,15 +87,15 @@ impl Names {
     }
 
     /// The names under which Linux has found `ino`.
-    pub fn of(&self, ino: InodeNo) -> impl Iterator<Item = &Name> {
+    pub fn names_of(&self, ino: InodeNo) -> impl Iterator<Item = &Name> {
         self.dentries.names(ino)
     }
 
     /// The inode with which a LOOKUP of `at` by dfsd's lookup process is answered: the one that the
     /// kernel has under that name, or the directory being moved to that temporary name.  None if
     /// raftd must be asked.
-    fn followed(&mut self, at: Dentry) -> Option<InodeNo> {
-        let cached = self.aliased(at).or(self.target(at.parent, at.name));
+    fn answer_for_lookup_process(&mut self, at: Dentry) -> Option<InodeNo> {
+        let cached = self.dir_with_alias(at).or(self.target(at.parent, at.name));
         // The notifier takes a stale name out of the table before the kernel drops it.  A directory
         // that has another name by now must not move back.
         let has_moved = |ino: &InodeNo| self.dentries.names(*ino).next().is_some();
@@ -103,7 +103,7 @@ impl Names {
     }
 
     /// The directory that is being moved to the temporary name `at`, if it is one (`Ops::vacate`).
-    fn aliased(&self, at: Dentry) -> Option<InodeNo> {
+    fn dir_with_alias(&self, at: Dentry) -> Option<InodeNo> {
         let alias = self.lookup_process.alias.as_ref();
         alias.filter(|(alias, _)| alias == at.name).map(|it| it.1)
     }

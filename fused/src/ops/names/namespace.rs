@@ -64,7 +64,7 @@ impl Ops {
         let pid = caller.pid;
         self.send_create(caller, parent, op, move |ops, response| {
             let entry = ops.finish_entry(pid, &done, Dentry::new(parent, &name), response);
-            reply(ops.or_retry(pid, entry, Errno::ENOENT));
+            reply(ops.retry_stale_once(pid, entry, Errno::ENOENT));
         });
     }
 
@@ -79,20 +79,20 @@ impl Ops {
         let as_of = response.as_of();
         let attr = attr_of(response.result?);
         let mut state = lock(&self.state);
-        state.local_mutation(op, response.dirs, as_of.index);
+        state.note_local_mutation(op, response.dirs, as_of.index);
         let linked = matches!(op, FsOp::Link { .. });
         let counted = state.cache_mode == CacheMode::Kernel || !linked;
         drop(state);
-        let mut entry = self.entry_out(pid, at, attr, as_of);
+        let mut entry = self.prepare_entry(pid, at, attr, as_of);
         if !counted {
             // OpenBSD ignores the reply to LINK, so it does not count as a lookup.
             self.forget(entry.attr.ino, 1);
         }
         if let Some(inode) = lock(&self.state).inodes.get(entry.attr.ino) {
             if linked {
-                inode.kernel_cache.local_change(Instant::now());
+                inode.kernel_cache.note_local_change(Instant::now());
             } else {
-                inode.kernel_cache.created(Instant::now());
+                inode.kernel_cache.note_creation(Instant::now());
             }
         }
         if linked {
@@ -225,7 +225,7 @@ impl Ops {
             let ticket = response.ticket;
             let entry = match ops.finish_entry(pid, &done, Dentry::new(parent, &name), response) {
                 Err(FsError::Stale) if !excl => return ops.open_existing(create),
-                entry => ops.or_retry(pid, entry, Errno::ENOENT),
+                entry => ops.retry_stale_once(pid, entry, Errno::ENOENT),
             };
             let entry = match entry {
                 Ok(entry) => entry,
@@ -233,7 +233,7 @@ impl Ops {
             };
             let ino = entry.attr.ino;
             let mut state = lock(&ops.state);
-            let keep_cache = state.may_keep_cache(&entry.attr);
+            let keep_cache = state.revalidate_page_cache(&entry.attr);
             let mut opened = state.open_handle(ino, flags);
             opened.keep_cache = keep_cache;
             opened.no_flush = false;
@@ -288,7 +288,7 @@ impl Ops {
         let then = move |ops: &Ops, moved: Result<Attr, FsError>| {
             let moved = match moved {
                 Ok(attr) => attr,
-                Err(e) => return reply(ops.or_retry(caller.pid, Err(e), Errno::ENOENT)),
+                Err(e) => return reply(ops.retry_stale_once(caller.pid, Err(e), Errno::ENOENT)),
             };
             let may_move = move |is_member: IsMember| {
                 let uid = caller.cred.uid;
@@ -325,11 +325,11 @@ impl Ops {
         let then = move |ops: &Ops, response: Response<'_>| {
             if response.result.is_ok() {
                 ops.update_renamed_parent(&done);
-                lock(&ops.state).local_mutation(&done, response.dirs, response.index);
+                lock(&ops.state).note_local_mutation(&done, response.dirs, response.index);
                 ops.note_removed_names(&done, response.index);
             }
             ops.move_gated_names(&done, response.result.is_ok());
-            let result = ops.or_retry(pid, response.result.map(drop), Errno::ENOENT);
+            let result = ops.retry_stale_once(pid, response.result.map(drop), Errno::ENOENT);
             reply(result.map_err(|e| match (e, &done) {
                 // OpenBSD leaves the type check to the file system; its unlink(2) gives EPERM.
                 (Errno::EISDIR, FsOp::Unlink { .. }) if ops.cache_mode() == CacheMode::Fused => {
@@ -361,18 +361,18 @@ impl Ops {
         };
         self.send_create(caller, parent, op, move |ops, response| {
             let as_of = response.as_of();
-            let attr = match ops.or_retry(caller.pid, response.result, Errno::ENOENT) {
+            let attr = match ops.retry_stale_once(caller.pid, response.result, Errno::ENOENT) {
                 Ok(rep) => attr_of(rep),
                 Err(e) => return reply(Err(e)),
             };
             let ino = attr.ino;
             let mut state = lock(&ops.state);
-            let out = state.attr_out_of_lookup(attr, as_of);
+            let out = state.prepare_lookup_attr(attr, as_of);
             if let Some(cache) = state.inodes.kernel_cache(ino) {
-                cache.created(Instant::now());
+                cache.note_creation(Instant::now());
             }
             // Called only to record the data version: a new file has no pages to keep.
-            state.may_keep_cache(&out.attr);
+            state.revalidate_page_cache(&out.attr);
             let opened = state.open_handle(ino, flags);
             drop(state);
             reply(Ok((out.into(), opened)));

@@ -111,7 +111,7 @@ impl Ops {
                 let index = response.index;
                 let cache = response.cache;
                 let as_of = AsOf { index, cache };
-                let entries = ops.dirents_out(ino, entries, size as usize, plus, as_of);
+                let entries = ops.prepare_dirents(ino, entries, size as usize, plus, as_of);
                 reply(Ok(ReaddirOut {
                     entries,
                     partial_end,
@@ -124,7 +124,7 @@ impl Ops {
 
     /// Prepares as many `entries` as fit in `size` bytes, and counts those with attributes as
     /// lookups.  OpenBSD adds a NUL to each name, and leaks the reply if they then do not fit.
-    fn dirents_out(
+    fn prepare_dirents(
         &self,
         dir: InodeNo,
         entries: Vec<Dirent>,
@@ -148,9 +148,9 @@ impl Ops {
             let at = Dentry::new(dir, &dirent.name);
             let attr = dirent.attr.take().filter(|_| plus && !is_dot(at.name));
             if let Some(mut attr) = attr.filter(|attr| state.may_list_attr(at, attr)) {
-                let out = state.attr_out_of_lookup(*attr, as_of);
+                let out = state.prepare_lookup_attr(*attr, as_of);
                 ttl = self
-                    .send_name(&mut state, at, &out.attr, as_of)
+                    .note_name_sent(&mut state, at, &out.attr, as_of)
                     .min(out.ttl);
                 *attr = out.attr;
                 dirent.attr = Some(attr);

@@ -125,7 +125,7 @@ impl Ops {
     /// Converts the `result` of thread `pid`'s change of a name to an errno.  `Stale` becomes
     /// ESTALE, which makes Linux walk the path again and repeat the call.  It does so only once, so
     /// a second `Stale` in a row, or one on OpenBSD, becomes `last`.
-    pub(super) fn or_retry<T>(
+    pub(super) fn retry_stale_once<T>(
         &self,
         pid: u32,
         result: Result<T, FsError>,

@@ -93,7 +93,7 @@ fn wait_for_space(dir: &Path) -> io::Result<()> {
 
 /// Installs signal handlers that leave a marker in `dir` and make dfsd restart raftd.
 pub fn watch(dir: &Path) -> io::Result<()> {
-    fault::note(&dir.join(FAULT), &dir.join(NO_SPACE), RESTART)
+    fault::install_handler(&dir.join(FAULT), &dir.join(NO_SPACE), RESTART)
 }
 
 /// Removes the crash markers, after the database was verified or replaced.  If a suspect one was
@@ -106,7 +106,7 @@ pub fn end(dir: &Path, found: DatabaseHealth) -> io::Result<()> {
         ignore_missing(remove_file(dir.join(name)))?;
     }
     if found == DatabaseHealth::Suspect {
-        fault::die()?;
+        fault::restore_default_action()?;
     }
     file::sync_dir(dir)
 }

@@ -82,7 +82,8 @@ impl Archive {
     pub fn begin(&mut self, name: &[u8], node: &Node, body: Body<'_>) -> Outcome {
         let mut pax = PaxBuilder::new();
         let mut map = String::new();
-        let mut header = describe(name, node, body, &mut pax, &mut map).map_err(Failure::error)?;
+        let mut header =
+            member_header(name, node, body, &mut pax, &mut map).map_err(Failure::error)?;
         self.pad()?;
         if !pax.as_bytes().is_empty() {
             let mut extended = extended_header(pax.as_bytes().len()).map_err(Failure::error)?;
@@ -192,7 +193,7 @@ fn extended_header(size: usize) -> Result<HeaderBuilder, HeaderError> {
 /// Returns the ustar header of a member.  Whatever that cannot hold goes into `pax`, and the map of
 /// a sparse file into `map`.  tar-core's EntryBuilder is not used, because it does not fill the
 /// prefix field, which readers without extended headers need, and panics on 8 GiB of sparse data.
-fn describe(
+fn member_header(
     name: &[u8],
     node: &Node,
     body: Body<'_>,

@@ -131,7 +131,7 @@ pub fn main(args: Args, target: &Target) -> Outcome {
         to,
     };
     // A mistake is found before it costs a snapshot.
-    let place = job.place(&mut session, &Tree::live())?;
+    let place = job.find_destination(&mut session, &Tree::live())?;
     let mut decider = Decider::default();
     if args.has('n') {
         job.list(&mut session, &mut decider, &place)?;
@@ -156,8 +156,8 @@ pub fn main(args: Args, target: &Target) -> Outcome {
     drop(plan);
     restrict("stdio");
 
-    let before = take_before(&mut session, "restore")?;
-    let place = job.place(&mut session, &before)?;
+    let before = take_undo_snapshot(&mut session, "restore")?;
+    let place = job.find_destination(&mut session, &before)?;
     let undo = job.undo_command(&session, &before, &place, &typed);
     writeln!(io::stdout(), "to undo: {undo}").map_err(stdout_error)?;
     let source = job.snapshot.index;
@@ -166,7 +166,7 @@ pub fn main(args: Args, target: &Target) -> Outcome {
         .map_err(|failure| failure.at(format_args!("{}: hold", job.snapshot.name)))?;
     let how = (decider, choices, order);
     execute::execute(&mut session, for_writing, &job, &before, place, how)
-        .map_err(|failure| notice::incomplete(failure, &job, &before))?;
+        .map_err(|failure| notice::explain_incomplete(failure, &job, &before))?;
     let to = job.to.clone();
     if set_hold(&mut session, BackupOp::EndRestore { to }).is_err() {
         let name = &job.snapshot.name;
@@ -234,7 +234,7 @@ impl Job {
     /// Finds what `tree` has at the destination, and the deepest existing directory above it.
     /// Fails if the path leads through a file, or if a file from another path would replace a
     /// directory.
-    fn place(&self, session: &mut Session, tree: &Tree) -> Outcome<Place> {
+    fn find_destination(&self, session: &mut Session, tree: &Tree) -> Outcome<Place> {
         let mut parent = tree.get(session, &prefix(&self.to, 0))?;
         let mut depth = 0;
         while depth + 1 < self.depth() {
@@ -304,7 +304,7 @@ impl Job {
     ) -> Outcome<Plan> {
         plan::plan(session, socket, self, place, decider).or_else(|failure| {
             let stable = Tree::open(session, None).map_err(|_| failure)?;
-            let place = self.place(session, &stable)?;
+            let place = self.find_destination(session, &stable)?;
             plan::plan(session, socket, self, &place, decider)
         })
     }
@@ -361,7 +361,7 @@ impl Job {
 
 /// Takes the snapshot before-COMMAND-TIME, with a further number if that name is in use.  Restoring
 /// it undoes the changes that `command` then makes to the live tree.
-pub fn take_before(session: &mut Session, command: &str) -> Outcome<Tree> {
+pub fn take_undo_snapshot(session: &mut Session, command: &str) -> Outcome<Tree> {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     let stem = format!("before-{command}-{}", Utc(now.as_secs() as i64).compact());
     let mut name = stem.clone();

@@ -169,7 +169,7 @@ impl<'a> Upload<'a> {
             let read = (&file).take(IO_MAX as u64).read_to_end(&mut data);
             let len = read.map_err(|e| Failure::error(e).at(source))?;
             if len == IO_MAX && offset == 0 {
-                self.try_early(item, std::mem::take(untested))?;
+                self.check_before_upload(item, std::mem::take(untested))?;
             }
             if len > 0 {
                 let write = FsOp::Write {
@@ -193,7 +193,7 @@ impl<'a> Upload<'a> {
 
     /// Fails if the transaction would fail now: on these conditions or, if its only step is `item`,
     /// because that has no directory.
-    fn try_early(&mut self, item: &Item<Action>, conditions: Vec<Condition>) -> Outcome {
+    fn check_before_upload(&mut self, item: &Item<Action>, conditions: Vec<Condition>) -> Outcome {
         if !conditions.is_empty() {
             let steps = Vec::new();
             match self.finish(Transaction { conditions, steps }) {
@@ -206,7 +206,7 @@ impl<'a> Upload<'a> {
             let path = self.session.tree_path(&item.path);
             self.session
                 .check_parent(&path)
-                .map_err(|f| not_created(f, item))?;
+                .map_err(|f| creation_failure(f, item))?;
         }
         Ok(())
     }
@@ -271,7 +271,7 @@ impl<'a> Upload<'a> {
                 match &item.what {
                     Action::Rename { to, .. } => refused(error).at(format_args!("{item} to {to}")),
                     Action::Remove => refused(error).at(item),
-                    Action::Put(..) | Action::Mkdir(_) => not_created(refused(error), item),
+                    Action::Put(..) | Action::Mkdir(_) => creation_failure(refused(error), item),
                 }
             }
             Abort::Symlink { number } => {
@@ -294,7 +294,7 @@ impl<'a> Upload<'a> {
 }
 
 /// The failure of a step that creates a name.  Only its directory can be missing.
-fn not_created(failure: Failure, item: &Item<Action>) -> Failure {
+fn creation_failure(failure: Failure, item: &Item<Action>) -> Failure {
     match item.path.as_path().parent() {
         Some(dir) if failure == Failure::error(FsError::NotFound) => {
             let dir = dir.display();

@@ -79,7 +79,7 @@ impl Runner {
         receive::<1>(&to_command);
         let result = self.wait_for_command(pid, &mut signals);
         let _ = self.socket.shutdown(Shutdown::Write);
-        while !self.has_guard_ended().map_err(fail(EX_OSERR, "wait"))? {
+        while !self.poll_guard_exit().map_err(fail(EX_OSERR, "wait"))? {
             wait(&mut signals, None).map_err(fail(EX_OSERR, "poll"))?;
         }
         match (self.guard_status.and_then(|status| status.code()), fence) {
@@ -100,7 +100,9 @@ impl Runner {
         }
         let status = status.map_err(fail(EX_OSERR, "wait"))?;
         // After a loss of the lock, the guard may be gone.
-        let _ = self.socket.write_all(&[self.rest(status) as u8]);
+        let _ = self
+            .socket
+            .write_all(&[self.decide_leftovers(status) as u8]);
         let code = status.code().or(status.signal().map(|signal| 128 + signal));
         Ok(code.map_or(EX_SOFTWARE, |code| code as u8))
     }
@@ -129,7 +131,7 @@ impl Runner {
         let processes = Processes::new(pid, self.group.is_own());
         loop {
             // The sentinel does this too, unless it was killed with the guard.
-            if self.has_guard_ended()? {
+            if self.poll_guard_exit()? {
                 processes.signal(SIGKILL);
             }
             let status = job::try_wait(pid)?;
@@ -155,7 +157,7 @@ impl Runner {
 
     /// Whether the guard process has exited, without blocking.  It also continues a stopped guard,
     /// which could not end the command in time.
-    fn has_guard_ended(&mut self) -> io::Result<bool> {
+    fn poll_guard_exit(&mut self) -> io::Result<bool> {
         if self.guard_status.is_none() {
             match job::try_wait(self.guard)? {
                 Some(status) if status.stopped_signal().is_some() => {
@@ -170,7 +172,7 @@ impl Runner {
     /// Decides what happens to the processes that the command has left behind.  They must end if a
     /// signal has ended the command: a shell then does not wait for its children, which still do
     /// the command's work.
-    fn rest(&self, status: ExitStatus) -> Rest {
+    fn decide_leftovers(&self, status: ExitStatus) -> Rest {
         match self.signalled {
             _ if !self.group.is_own() => Rest::Leave,
             Some((SIGTERM, _)) => Rest::Await,

@@ -78,17 +78,17 @@ impl Terminal {
         self.0
             .try_clone()
             .ok()
-            .filter(|_| self.is_with(own_group()))
+            .filter(|_| self.has_foreground(own_group()))
     }
 
     /// Whether `group` is the terminal's foreground process group.
-    fn is_with(&self, group: Pid) -> bool {
+    fn has_foreground(&self, group: Pid) -> bool {
         foreground(&self.0) == Some(group)
     }
 
     /// Passes the terminal to `command`, if the shell has given it to dfsctl.
     pub fn pass_to(&self, command: Pid) {
-        if self.is_with(own_group()) {
+        if self.has_foreground(own_group()) {
             let _ = set_foreground(&self.0, command);
         }
     }
@@ -96,7 +96,7 @@ impl Terminal {
     /// Takes the terminal back for dfsctl if `command` has it.  An error is ignored, because after
     /// a hangup there is nothing to take.
     pub fn take_from(&self, command: Pid) {
-        if self.is_with(command) {
+        if self.has_foreground(command) {
             let _ = set_foreground(&self.0, own_group());
         }
     }
@@ -109,7 +109,7 @@ impl Terminal {
             _ => SIGTSTP,
         };
         // In the foreground, the command has only used the terminal before it was passed on.
-        let is_foreground = || self.is_with(own_group()) || self.is_with(command);
+        let is_foreground = || self.has_foreground(own_group()) || self.has_foreground(command);
         let _ = job::stop_unless(signal, || signal != SIGTSTP && is_foreground());
         self.pass_to(command);
         let _ = proc::kill(Pid::from_raw(-command.as_raw()), SIGCONT);

@@ -33,7 +33,7 @@ impl Ops {
 
     /// Records that the kernel is sent the name `at` for `attr`, as of log `index`, and returns its
     /// TTL: none if it has changed since, and otherwise what the lease allows, if one is needed.
-    pub(in crate::ops) fn send_name(
+    pub(in crate::ops) fn note_name_sent(
         &self,
         state: &mut State,
         at: Dentry,
@@ -61,7 +61,7 @@ impl Ops {
         let ttl = state
             .names
             .gates
-            .send_name(at, attr.ino, ttl, self.can_expire());
+            .note_name_sent(at, attr.ino, ttl, self.can_expire());
         let dentries = &mut state.names.dentries;
         let ino = attr.ino;
         let was_stale = |old: CachedDentry| old.is_stale && old.ino == ino;

@@ -105,7 +105,7 @@ struct Waiter {
     then: Box<dyn OnResume>,
 }
 
-fn owned(at: Dentry) -> Name {
+fn owned_name(at: Dentry) -> Name {
     (at.parent, at.name.into())
 }
 
@@ -121,7 +121,7 @@ impl Gates {
     }
 
     /// For how long raftd's lease is known to guarantee the names in `dir`; zero if it does not.
-    pub fn covered(&self, dir: InodeNo) -> Ttl {
+    pub fn lease_left(&self, dir: InodeNo) -> Ttl {
         self.covered.get(&dir).copied().unwrap_or_default()
     }
 
@@ -134,7 +134,7 @@ impl Gates {
 
     /// How long `thread` may wait at a gate without progress.  Also forgets the retrying threads
     /// once no name is stale.
-    fn patience(&mut self, thread: u32) -> Duration {
+    fn choose_wait_limit(&mut self, thread: u32) -> Duration {
         if self.names.is_settled() || self.retrying.len() >= THREADS_MAX {
             self.retrying.clear();
         }
@@ -154,7 +154,7 @@ impl Gates {
         } else if is_dir && !self.is_clear(ino) {
             Ttl::ZERO
         } else if is_dir && self.is_gate(ino) {
-            leased.min(self.covered(ino))
+            leased.min(self.lease_left(ino))
         } else {
             leased
         }
@@ -163,7 +163,7 @@ impl Gates {
     /// Records a reply in which `at` refers to `ino`, and returns the name's TTL.  Without gates
     /// that is the `granted` time.  With them, any grant becomes the long TTL, except in the root
     /// and where the kernel cannot expire names.
-    pub(in crate::ops::names) fn send_name(
+    pub(in crate::ops::names) fn note_name_sent(
         &mut self,
         at: Dentry,
         ino: InodeNo,
@@ -179,14 +179,14 @@ impl Gates {
         } else {
             granted.min(Ttl::after(SHORT_NAME_TTL))
         };
-        self.names.insert(owned(at), NameTtl::new(ino, ttl));
+        self.names.insert(owned_name(at), NameTtl::new(ino, ttl));
         ttl
     }
 
     /// Records that a reply about the name `at` is sent, which corrects it if it was stale.
     pub(in crate::ops::names) fn note_reply(&mut self, at: Dentry) {
         if !self.names.is_settled() {
-            self.names.note_reply(&owned(at));
+            self.names.note_reply(&owned_name(at));
         }
     }
 
@@ -199,8 +199,8 @@ impl Gates {
     /// Adopts a name of the predecessor, for which the caller queues an invalidation.
     pub fn inherit(&mut self, at: Dentry, ino: InodeNo) {
         let ttl = NameTtl::new(ino, Ttl::after(TTL)).settled();
-        self.names.insert(owned(at), ttl);
-        self.names.set_stale(owned(at));
+        self.names.insert(owned_name(at), ttl);
+        self.names.set_stale(owned_name(at));
     }
 
     /// Records that the gates must wait for the invalidation of `file`, which is queued.
@@ -224,14 +224,14 @@ impl Gates {
     /// answered.  None if the name is not stale or already corrected, or if its inode is unknown,
     /// for which the root stands.
     pub(in crate::ops::names) fn stale_target(&mut self, at: Dentry) -> Option<InodeNo> {
-        let stale = self.names.stale(&owned(at))?;
+        let stale = self.names.stale(&owned_name(at))?;
         Some(stale.ttl.ino).filter(|ino| !stale.is_corrected && *ino != InodeNo::ROOT)
     }
 
     /// Records that thread `pid` of the lookup process is sent the name `at` without a TTL.  The name
     /// stays stale until that thread's next request, or else is revalidated again.
     pub(in crate::ops::names) fn note_revalidated(&mut self, pid: u32, at: Dentry) {
-        let name = owned(at);
+        let name = owned_name(at);
         if let Some(stale) = self.names.stale(&name) {
             stale.thread = Some(pid).filter(|_| !stale.ttl.is_in_flight());
             self.expired_by.insert(pid, name);
@@ -256,7 +256,7 @@ impl State {
     /// gets another only if that saves the GETATTR of a file.
     pub(in crate::ops::names) fn may_list_attr(&mut self, at: Dentry, attr: &Attr) -> bool {
         let table = &mut self.names.gates.names;
-        let name = owned(at);
+        let name = owned_name(at);
         let has_ttl = table.get(&name).is_some_and(|ttl| !ttl.has_ended());
         let cache = self.inodes.kernel_cache(attr.ino);
         let saves_getattr = !attr.is_dir() && cache.is_none_or(|it| it.needs_attrs());
@@ -282,7 +282,7 @@ impl Ops {
     pub(in crate::ops) fn pass_gate(&self, thread: u32, dir: InodeNo, then: impl OnResume) {
         let mut state = lock(&self.state);
         let gates = &mut state.names.gates;
-        let patience = gates.patience(thread);
+        let patience = gates.choose_wait_limit(thread);
         let is_clear = gates.is_clear(dir);
         drop(state);
         if is_clear {
@@ -404,7 +404,7 @@ impl Ops {
 
     /// Records that the notifier has dropped or expired `name`.  One that `is_kept` is still in the
     /// kernel, although the table of dentries lacks it.
-    pub fn name_notified(&self, parent: InodeNo, name: &[u8], is_kept: bool) {
+    pub fn note_name_notified(&self, parent: InodeNo, name: &[u8], is_kept: bool) {
         let mut state = lock(&self.state);
         let gates = &mut state.names.gates;
         gates.notified += 1;
@@ -424,7 +424,7 @@ impl Ops {
 
     /// Records that the kernel has invalidated the attributes of `ino`.  If the gates were waiting
     /// only for that, the GETATTRs at them resume.
-    pub fn file_notified(&self, ino: InodeNo) {
+    pub fn note_file_notified(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
         let gates = &mut state.names.gates;
         let Some(is_later) = gates.stale_files.get_mut(&ino) else {
@@ -452,11 +452,11 @@ impl Ops {
             let Some(ttl) = gates.names.get(&from) else {
                 continue;
             };
-            let must_close = !gates.names.is_gate(dir) && gates.covered(dir).is_zero();
+            let must_close = !gates.names.is_gate(dir) && gates.lease_left(dir).is_zero();
             if gates.names.get(&to).is_none() {
                 gates.names.insert(to, ttl);
             }
-            if must_close && self.close_attrs(&mut state, dir) {
+            if must_close && self.invalidate_attrs_if_cached(&mut state, dir) {
                 closed = Some(dir);
             }
         }

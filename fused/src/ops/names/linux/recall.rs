@@ -41,7 +41,7 @@ impl State {
     pub(in crate::ops) fn note_gate_grant(&mut self, dir: InodeNo, cache: CacheGrant) {
         let gates = &mut self.names.gates;
         let ttl = Ttl::until(cache.names.min(cache.access));
-        if ttl > gates.covered(dir) && self.inodes.is_known(dir) {
+        if ttl > gates.lease_left(dir) && self.inodes.is_known(dir) {
             gates.covered.insert(dir, ttl);
         }
     }
@@ -102,7 +102,7 @@ impl Ops {
     /// Returns those for which one is now queued, so that the caller can wait for them.
     fn close_gates(&self, state: &mut State) -> Vec<InodeNo> {
         let mut open = Vec::from_iter(std::mem::take(&mut state.names.gates.open));
-        open.retain(|dir| self.close_attrs(state, *dir));
+        open.retain(|dir| self.invalidate_attrs_if_cached(state, *dir));
         open
     }
 
@@ -118,7 +118,11 @@ impl Ops {
 
     /// Queues an invalidation of the attributes of `ino`, if the kernel may have cached any.
     /// Returns whether one is queued now, by this call or an earlier one.
-    pub(in crate::ops) fn close_attrs(&self, state: &mut State, ino: InodeNo) -> bool {
+    pub(in crate::ops) fn invalidate_attrs_if_cached(
+        &self,
+        state: &mut State,
+        ino: InodeNo,
+    ) -> bool {
         let has_attrs = state
             .inodes
             .kernel_cache(ino)
@@ -166,9 +170,9 @@ impl Ops {
                 }
             }
         }
-        closed.retain(|dir| self.close_attrs(&mut state, *dir));
+        closed.retain(|dir| self.invalidate_attrs_if_cached(&mut state, *dir));
         // raftd may have given up waiting, and then relies on the gates.
-        files.retain(|file| self.close_attrs(&mut state, *file));
+        files.retain(|file| self.invalidate_attrs_if_cached(&mut state, *file));
         for file in files {
             state.add_stale_file(file);
             closed.push(file);

@@ -176,7 +176,7 @@ impl DirTree {
 
     /// Records that the LOOKUP or MKDIR of `thread` has found `ino` in `parent`.  Returns whether
     /// the parent is new.
-    pub fn found(&mut self, ino: InodeNo, parent: InodeNo, thread: u32, at: Instant) -> bool {
+    pub fn note_lookup(&mut self, ino: InodeNo, parent: InodeNo, thread: u32, at: Instant) -> bool {
         let is_new = self.set_parent(ino, parent);
         let dir = self.dirs.entry(ino).or_default();
         if let Some(link) = dir.links.last_mut() {
@@ -295,7 +295,7 @@ mod tests {
     const B: InodeNo = InodeNo(3);
 
     fn walk(tree: &mut DirTree, parent: InodeNo, ino: InodeNo) -> Vnode {
-        tree.found(ino, parent, 1, Instant::now());
+        tree.note_lookup(ino, parent, 1, Instant::now());
         tree.note_getattr(ino, 1, Instant::now())
     }
 
@@ -304,12 +304,12 @@ mod tests {
         let mut tree = DirTree::default();
         let now = Instant::now();
         assert_eq!(walk(&mut tree, ROOT, A), Vnode::New);
-        tree.found(A, ROOT, 2, now);
+        tree.note_lookup(A, ROOT, 2, now);
         tree.note_forget(A, 2, 1, true);
         assert_eq!(tree.note_getattr(A, 1, now), Vnode::Existing);
 
         // Another thread reclaims the vnode between the steps of a lookup.
-        tree.found(A, ROOT, 2, now);
+        tree.note_lookup(A, ROOT, 2, now);
         tree.note_forget(A, 3, 1, true);
         assert_eq!(tree.note_getattr(A, 2, now), Vnode::New);
     }
@@ -334,7 +334,7 @@ mod tests {
         let parents = |tree: &DirTree| Vec::from_iter(tree.links(B).iter().map(|l| l.parent));
         walk(&mut tree, ROOT, A);
         walk(&mut tree, A, B);
-        tree.found(B, ROOT, 2, now);
+        tree.note_lookup(B, ROOT, 2, now);
         tree.note_getattr(B, 1, now);
         assert_eq!(parents(&tree), [A, ROOT]);
         tree.note_getattr(B, 2, now);

@@ -46,7 +46,7 @@ impl Ops {
                 parents.note_progress();
                 continue;
             }
-            parents.opened(answer == [1], Instant::now());
+            parents.finish_open(answer == [1], Instant::now());
             self.advance_parents(state);
         }
         // A successor takes over, with a new lookup process.
@@ -143,7 +143,7 @@ impl Ops {
     /// Why the mount seems to hang, if it does: the kernel has locked a vnode for good, or the
     /// lookup process is stuck.  That may take two timeouts, since a directory is locked for at
     /// most two requests at a time.
-    pub(in crate::ops) fn hang(&self) -> Option<Hang> {
+    pub(in crate::ops) fn hang_cause(&self) -> Option<Hang> {
         let parents = &lock(&self.state).names.open_parents;
         let is_stuck = parents.blocked_for(Instant::now()) > 2 * self.mount.timeout;
         let hang = parents.has_lost().then_some(Hang::LockedVnode);
@@ -176,7 +176,7 @@ impl Ops {
         }
         let tree = &mut state.names.open_parents.tree;
         let has_moved = tree.contains(attr.ino);
-        let has_moved = tree.found(attr.ino, parent, pid, Instant::now()) && has_moved;
+        let has_moved = tree.note_lookup(attr.ino, parent, pid, Instant::now()) && has_moved;
         // A cycle: `parent` has moved too, perhaps while there was no connection to raftd.
         if has_moved && !tree.has_path(parent) {
             drop(state);
@@ -185,7 +185,7 @@ impl Ops {
     }
 
     fn note_move(&self, mut state: Locked, ino: InodeNo, ancestors: &[InodeNo]) {
-        state.names.open_parents.moved(ino, ancestors);
+        state.names.open_parents.queue_move(ino, ancestors);
         self.advance_parents(state);
     }
 

@@ -130,7 +130,7 @@ impl OpenParents {
     }
 
     /// A duplicate of the socket to the lookup process, if there is one.
-    pub fn lookups(&self) -> Option<File> {
+    pub fn clone_lookup_socket(&self) -> Option<File> {
         self.lookups.as_ref()?.try_clone().ok()
     }
 
@@ -259,7 +259,7 @@ impl OpenParents {
 
     /// Has the kernel learn that `ino` has moved.  `ancestors` runs from a directory with a known
     /// path down to the new parent.
-    pub fn moved(&mut self, ino: InodeNo, ancestors: &[InodeNo]) {
+    pub fn queue_move(&mut self, ino: InodeNo, ancestors: &[InodeNo]) {
         if !self.tree.contains(ino) {
             return;
         }
@@ -283,7 +283,7 @@ impl OpenParents {
     /// Records the answer of the lookup process to the pending open; `is_open` says whether it has
     /// succeeded.  After a failure the next open waits for a `TICK`.  A directory that nothing
     /// needs is closed again at once.
-    pub fn opened(&mut self, is_open: bool, now: Instant) {
+    pub fn finish_open(&mut self, is_open: bool, now: Instant) {
         let Some(Opening { dir, .. }) = self.opening.take() else {
             return;
         };
@@ -445,7 +445,9 @@ mod tests {
         let mut parents = OpenParents::new(None);
         let began = Instant::now();
         for dir in 2..=5 {
-            parents.tree.found(InodeNo(dir), InodeNo(dir - 1), 7, began);
+            parents
+                .tree
+                .note_lookup(InodeNo(dir), InodeNo(dir - 1), 7, began);
         }
         let getattr = |dir| Getattr {
             ino: InodeNo(dir),
@@ -455,7 +457,7 @@ mod tests {
         parents.defer(ReqId(1), getattr(5));
         for _ in 1..=4 {
             assert!(parents.advance(began).is_empty());
-            parents.opened(true, began);
+            parents.finish_open(true, began);
         }
         assert_eq!(parents.advance(began), [ReqId(1)]);
 

@@ -136,7 +136,7 @@ impl Ops {
             }
             (lookup.reply)(ops.check_lock_order(parent, attr.ino).map(|()| {
                 lock(&ops.state).data.note_lookup(attr.ino, pid);
-                ops.entry_out(pid, at, attr, as_of)
+                ops.prepare_entry(pid, at, attr, as_of)
             }));
         });
     }
@@ -145,7 +145,7 @@ impl Ops {
     fn cached_entry(&self, pid: u32, parent: InodeNo, attr: Attr) -> Result<EntryOut, Errno> {
         self.check_lock_order(parent, attr.ino)?;
         let mut state = lock(&self.state);
-        state.inodes.looked_up(attr.ino);
+        state.inodes.note_lookup(attr.ino);
         state.data.note_lookup(attr.ino, pid);
         drop(state);
         self.note_parent(pid, parent, &attr);

@@ -250,7 +250,7 @@ impl Impact {
     }
 
     /// Says what would be destroyed, if anything.
-    pub fn destruction(&self) -> Option<String> {
+    pub fn describe_losses(&self) -> Option<String> {
         let show = |Count { paths, bytes }: &Count| match paths {
             1 => format!("1 path ({})", size(*bytes)),
             _ => format!("{paths} paths ({})", size(*bytes)),

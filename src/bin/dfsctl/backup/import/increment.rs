@@ -28,7 +28,7 @@ use super::resolver::Resolver;
 use super::{origin, quota, text};
 use crate::backup::diff::{self, fingerprint};
 use crate::backup::format::{Base, Begin, Quota};
-use crate::backup::restore::{set_hold, take_before, undo_command};
+use crate::backup::restore::{set_hold, take_undo_snapshot, undo_command};
 use crate::backup::tree::Tree;
 use crate::backup::writer::{Handle, Writer};
 use crate::confirm;
@@ -93,15 +93,15 @@ pub fn import(
         impact.check_quota(quota, staged.file.blocks * 512)?;
     }
     impact.check_space(session)?;
-    if let Some(what) = impact.destruction() {
-        confirm::destroy(&what)?;
+    if let Some(what) = impact.describe_losses() {
+        confirm::confirm_loss(&what)?;
         // The answer may have taken any time.
         if confirm::will_ask() {
             top = check_base(session)?;
         }
     }
 
-    let snapshot = take_before(session, "import")?;
+    let snapshot = take_undo_snapshot(session, "import")?;
     let old_top = snapshot.get(session, &full)?;
     let mut old_quotas = diff::quotas(session, &snapshot, &old_top)?;
     old_quotas.retain(|quota| has_top || !quota.path.is_empty());

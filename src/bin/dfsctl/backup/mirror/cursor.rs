@@ -32,7 +32,7 @@ pub struct Cursor {
 }
 
 /// The error for a file that another program has moved or replaced.
-pub fn moved() -> io::Error {
+pub fn moved_error() -> io::Error {
     io::Error::other("changed by another program: run the mirror again")
 }
 
@@ -61,7 +61,7 @@ impl Cursor {
         if let Some(ino) = self.above.pop() {
             self.dir = self.dir.open_dir(b"..")?;
             if Inode::Open(&self.dir.0).stat()?.ino != ino {
-                return Err(moved());
+                return Err(moved_error());
             }
         }
         Ok(())

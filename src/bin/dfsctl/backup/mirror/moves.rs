@@ -82,7 +82,7 @@ impl Moves {
             }
             if leftovers.contains(&ino) {
                 held.insert(ino, None);
-            } else if records.at(walk.path()).map(|old| old.source_ino) != Some(ino) {
+            } else if records.advance_to(walk.path()).map(|old| old.source_ino) != Some(ino) {
                 arrivals.insert(ino, node.attr.data_version);
             }
         }

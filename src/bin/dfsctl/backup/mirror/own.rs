@@ -245,12 +245,14 @@ fn open_own(top: &Dir) -> io::Result<Dir> {
 /// Whether the directory has nothing but `.dfsd` and an empty lost+found.
 pub fn is_unused(top: &Dir) -> io::Result<bool> {
     let mut is_unused = true;
-    top.for_each_name(|name| is_unused &= name == OWN || (name == LOST_FOUND && is_spare(top)))?;
+    top.for_each_name(|name| {
+        is_unused &= name == OWN || (name == LOST_FOUND && has_empty_lost_found(top))
+    })?;
     Ok(is_unused)
 }
 
 /// Whether `top` has an empty lost+found, as a new file system does.  A mirror leaves that alone.
-pub fn is_spare(top: &Dir) -> bool {
+pub fn has_empty_lost_found(top: &Dir) -> bool {
     let dir = top.open_dir(LOST_FOUND);
     let mut is_empty = true;
     let listed = dir.and_then(|dir| dir.for_each_name(|_| is_empty = false));

@@ -17,7 +17,7 @@
 
 use super::cursor::{Cursor, Names};
 use super::moves::Moves;
-use super::own::{is_spare, LOST_FOUND, OWN};
+use super::own::{has_empty_lost_found, LOST_FOUND, OWN};
 use super::Label;
 use crate::backup::diff::{Pair, Step, Walk};
 use crate::backup::tree::Node;
@@ -53,7 +53,7 @@ pub fn prune(
         let done = match step {
             Step::Entry(Pair {
                 new: Some(node), ..
-            }) if !walk.path().is_empty() => prune.entry(&mut walk, &node),
+            }) if !walk.path().is_empty() => prune.prune_up_to(&mut walk, &node),
             Step::Entry(_) => Ok(()),
             Step::Leave(_) => prune.leave(),
             Step::Unreadable(failure) => return Err(failure),
@@ -67,7 +67,7 @@ impl Prune<'_> {
     /// Handles one entry of the snapshot: removes the local names that sort before it, and the
     /// local file of its name if that has another type.  The walk descends only if both are
     /// directories.
-    fn entry(&mut self, walk: &mut Walk, node: &Node) -> io::Result<()> {
+    fn prune_up_to(&mut self, walk: &mut Walk, node: &Node) -> io::Result<()> {
         let name = walk.name();
         let local = if self.remove_before(Some(name))? && walk.path() != OWN {
             self.cursor.dir.stat(name)?
@@ -110,7 +110,7 @@ impl Prune<'_> {
                 return Ok(true);
             }
             let stays = self.cursor.is_at_top()
-                && (name == OWN || (name == LOST_FOUND && is_spare(&self.cursor.dir)));
+                && (name == OWN || (name == LOST_FOUND && has_empty_lost_found(&self.cursor.dir)));
             if !stays {
                 self.remove(name)?;
             }

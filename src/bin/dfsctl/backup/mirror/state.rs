@@ -184,7 +184,7 @@ impl Records {
 
     /// Advances to `path`, and returns its stamp from the last run, if it has one.  Paths must come
     /// in the order of the walk.
-    pub fn at(&mut self, path: &[u8]) -> Option<Stamp> {
+    pub fn advance_to(&mut self, path: &[u8]) -> Option<Stamp> {
         while self.next.as_ref()?.is_before(path) {
             self.next();
         }
@@ -239,7 +239,7 @@ impl NewState {
     }
 
     /// The path and the local inode number of a record that `add` has written.
-    pub fn added(&mut self, position: u64) -> io::Result<(Vec<u8>, InodeNo)> {
+    pub fn read_back(&mut self, position: u64) -> io::Result<(Vec<u8>, InodeNo)> {
         self.file.flush()?;
         let mut file = File::open(STATE_NEW)?;
         file.seek(SeekFrom::Start(position))?;

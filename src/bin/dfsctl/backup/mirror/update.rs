@@ -14,7 +14,7 @@
 
 //! Creates or replaces each local file that differs from the snapshot, and sets its attributes.
 
-use super::cursor::{moved, Cursor};
+use super::cursor::{moved_error, Cursor};
 use super::exposure::Exposure;
 use super::moves::{Held, Moves};
 use super::own::{new_path, remove_if_present, Mirror, NEW, OWN};
@@ -113,7 +113,7 @@ pub fn update(
     };
     while let Some(step) = update.walk.next(update.session)? {
         let done = match step {
-            Step::Entry(Pair { new: Some(it), .. }) => update.entry(&it),
+            Step::Entry(Pair { new: Some(it), .. }) => update.update_entry(&it),
             Step::Leave(Pair { new: Some(it), .. }) => update.leave(&it),
             Step::Unreadable(failure) => return Err(failure),
             _ => Ok(()),
@@ -141,7 +141,7 @@ impl Update<'_> {
 
     /// Updates the local file for one entry of the snapshot, or creates and enters its directory.
     /// Sockets are not copied.
-    fn entry(&mut self, node: &Node) -> Result<(), Error> {
+    fn update_entry(&mut self, node: &Node) -> Result<(), Error> {
         if node.kind() == S_IFSOCK {
             return Ok(());
         }
@@ -162,7 +162,7 @@ impl Update<'_> {
             }
             return Ok(self.cursor.descend(&name)?);
         }
-        match self.file(node, local) {
+        match self.update_file(node, local) {
             // Local file systems have lower limits, and one user's file must not stop the mirror.
             Err(Error::Local(e))
                 if matches!(e.kind(), FileTooLarge | InvalidFilename | TooManyLinks) =>
@@ -177,7 +177,7 @@ impl Update<'_> {
     /// Updates a name that is not a directory.  It links to an earlier name of the same file, or
     /// keeps an equal local copy, or else writes a new one.  `local` is the file that has the name
     /// now.
-    fn file(&mut self, node: &Node, local: Option<Attr>) -> Result<(), Error> {
+    fn update_file(&mut self, node: &Node, local: Option<Attr>) -> Result<(), Error> {
         if let Some(&first) = self.first_names.get(&node.ino()) {
             return Ok(self.link(first, local)?);
         }
@@ -214,7 +214,7 @@ impl Update<'_> {
     /// Makes the current name a hard link to the copy that an earlier name of the file has got.
     /// `first` is the position of that name's record in the new state file.
     fn link(&mut self, first: u64, local: Option<Attr>) -> io::Result<()> {
-        let (path, ino) = self.state.added(first)?;
+        let (path, ino) = self.state.read_back(first)?;
         if local.is_some_and(|local| local.ino == ino) {
             return Ok(());
         }
@@ -224,7 +224,7 @@ impl Update<'_> {
         names.try_for_each(|name| cursor.descend(name))?;
         cursor.dir.link_out(name.unwrap_or_default(), NEW)?;
         if Inode::Named(NEW).stat()?.ino != ino {
-            return Err(moved());
+            return Err(moved_error());
         }
         self.cursor.dir.move_in(NEW, self.walk.name())
     }
@@ -252,7 +252,7 @@ impl Update<'_> {
         let Some(local) = local else {
             return Ok(None);
         };
-        let history = History::of(self.records.at(self.walk.path()), node, &local);
+        let history = History::of(self.records.advance_to(self.walk.path()), node, &local);
         let open = |update: &Self| update.cursor.dir.open_file(update.walk.name());
         self.keep(node, &local, history, open)
     }
@@ -279,7 +279,7 @@ impl Update<'_> {
         let inode = Inode::Open(&file);
         let opened = Inode::Open(&file).stat()?;
         if opened.ino != local.ino {
-            return Err(moved().into());
+            return Err(moved_error().into());
         }
         // Its other names may belong to another file of the snapshot, or lie outside the mirror.
         let is_shared =

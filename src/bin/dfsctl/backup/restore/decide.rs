@@ -68,7 +68,7 @@ impl Decider {
         if new.attr.is_dir() {
             return Ok(verdict);
         }
-        match self.linked(new) {
+        match self.earlier_choice(new) {
             Some(ino) if ino == Some(old.ino()) => return Ok(Verdict::Keep),
             Some(_) => return Ok(Verdict::Replace),
             None if self.is_taken(old.ino()) => return Ok(Verdict::Replace),
@@ -92,7 +92,7 @@ impl Decider {
 
     /// The live inode chosen at an earlier name of the snapshot's file `source`.  Returns None if
     /// there was no earlier name, and `Some(None)` if that name gets a new inode.
-    pub fn linked(&self, source: &Node) -> Option<Option<u64>> {
+    pub fn earlier_choice(&self, source: &Node) -> Option<Option<u64>> {
         self.links.get(&source.ino()).copied()
     }
 

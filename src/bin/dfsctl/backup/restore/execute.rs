@@ -144,7 +144,7 @@ impl Restore<'_> {
     fn run(&mut self, place: &Place, mut decider: Decider, mut choices: Choices) -> Outcome {
         self.writer.set_label(escape(&self.job.to.0));
         for (source, reuse) in std::mem::take(&mut choices.reused) {
-            if self.secure(source, reuse)? {
+            if self.reserve_for_reuse(source, reuse)? {
                 choices.reused.insert(source, reuse);
             }
         }
@@ -181,10 +181,10 @@ impl Restore<'_> {
     /// Returns whether a live inode can still be reused for the snapshot's file `source`, as
     /// planned.  If it is about to lose all its names, this links it into a temporary directory
     /// (parks it).
-    fn secure(&mut self, source: InodeNo, reuse: Reuse) -> Outcome<bool> {
+    fn reserve_for_reuse(&mut self, source: InodeNo, reuse: Reuse) -> Outcome<bool> {
         let Reuse { ino, nlink, .. } = reuse;
         let Some(top) = reuse.park_in else {
-            return Ok(owner::original(self.session, source)? == Some(nlink));
+            return Ok(owner::original_link_count(self.session, source)? == Some(nlink));
         };
         if owner::ask(self.session, source)? != Some(DataOwner::File { ino, nlink }) {
             return Ok(false);
@@ -306,7 +306,7 @@ impl Restore<'_> {
                         Origin::Leftover(_) => self.job.temporary_name(steps.name(), &new),
                         _ => self.temporary_name(&dir, &steps, &new)?,
                     };
-                    let file = match self.existing(&dir, &from, &new, origin)? {
+                    let file = match self.link_existing(&dir, &from, &new, origin)? {
                         Some(file) => file,
                         None => self.create(&dir, &from, &new, steps.source_path())?,
                     };
@@ -431,7 +431,7 @@ impl Restore<'_> {
     }
 
     /// Gives `name` to the existing inode that stands for `node`.  None if a new one is needed.
-    fn existing(
+    fn link_existing(
         &mut self,
         dir: &Handle,
         name: &[u8],
@@ -446,7 +446,7 @@ impl Restore<'_> {
             (Origin::Reused(it), _) if it.park_in.is_some() => self.adjust(it.ino.into(), node)?,
             (Origin::Reused(Reuse { ino, .. }), _) => {
                 // It may have been written since the plan, through a name outside the destination.
-                if owner::original(self.session, node.attr.ino)?.is_none() {
+                if owner::original_link_count(self.session, node.attr.ino)?.is_none() {
                     return Ok(None);
                 }
                 // This fails if its other names, outside the destination, are in another quota.
@@ -469,7 +469,7 @@ impl Restore<'_> {
             S_IFLNK => Kind::Symlink(node.target.clone()),
             _ => Kind::Special { kind, rdev },
         };
-        let adopts = self.may_adopt(node)?;
+        let adopts = self.claim_adoption(node)?;
         let file = self.writer.create(dir, name, kind)?;
         if adopts {
             self.writer
@@ -491,7 +491,7 @@ impl Restore<'_> {
     /// Whether a new file can take over (adopt) the data of `node` instead of copying it: the plan
     /// says so, and only snapshots have that data.  It may wait for a removed file to release the
     /// data.
-    fn may_adopt(&mut self, node: &Node) -> Outcome<bool> {
+    fn claim_adoption(&mut self, node: &Node) -> Outcome<bool> {
         if !self.order.adoptions.remove(&node.attr.ino) {
             return Ok(false);
         }

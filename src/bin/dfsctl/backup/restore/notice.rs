@@ -17,7 +17,7 @@
 use super::plan::{Plan, Tally};
 use super::{prefix, Job, Place};
 use crate::backup::tree::Tree;
-use crate::confirm::{advise, destroy};
+use crate::confirm::{advise, confirm_loss};
 use crate::files::escape;
 use crate::files::report::{Failure, Outcome};
 use crate::output::size;
@@ -84,14 +84,14 @@ pub fn confirm(job: &Job, plan: &Plan) -> Outcome {
     };
     let removed = files(&plan.removed);
     let replaced = files(&plan.replaced);
-    destroy(&format!(
+    confirm_loss(&format!(
         "{to}: {what} removes {removed} and replaces {replaced}"
     ))
 }
 
 /// Adds advice to a failure after the first change.  Undoing may copy too, so it is no remedy for
 /// a lack of space or quota.
-pub fn incomplete(failure: Failure, job: &Job, before: &Tree) -> Failure {
+pub fn explain_incomplete(failure: Failure, job: &Job, before: &Tree) -> Failure {
     let (Failure::Error(text) | Failure::Condition(text) | Failure::Unknown(text)) = failure else {
         return failure;
     };

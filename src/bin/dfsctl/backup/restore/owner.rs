@@ -52,7 +52,7 @@ fn getattr(session: &mut Session, ino: InodeNo) -> Outcome<Option<Attr>> {
 
 /// If the snapshot's file `source` still exists as a live inode with the same data, returns that
 /// inode's link count.  The number `source` includes the snapshot's slot.
-pub fn original(session: &mut Session, source: InodeNo) -> Outcome<Option<u32>> {
+pub fn original_link_count(session: &mut Session, source: InodeNo) -> Outcome<Option<u32>> {
     let Some(now) = getattr(session, split_ino(source).1)? else {
         return Ok(None);
     };
@@ -62,7 +62,7 @@ pub fn original(session: &mut Session, source: InodeNo) -> Outcome<Option<u32>> 
 
 /// The temporary file of an interrupted restore of the single file `node`, if it has adopted the
 /// data.  It lies beside the destination, where no walk finds it.
-pub fn leftover(session: &mut Session, job: &Job, node: &Node) -> Outcome<Option<InodeNo>> {
+pub fn find_leftover(session: &mut Session, job: &Job, node: &Node) -> Outcome<Option<InodeNo>> {
     let mut patience = Duration::ZERO;
     let Some(DataOwner::File { ino, nlink: 1 }) = find(session, node, &mut patience)? else {
         return Ok(None);

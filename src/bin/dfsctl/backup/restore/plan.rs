@@ -258,7 +258,7 @@ impl Sum {
         if new.attr.nlink > 1 {
             self.copies.insert(new.ino(), level.quota);
             if let Some(nlink) =
-                owner::original(session, new.attr.ino)?.filter(|_| job.from == job.to)
+                owner::original_link_count(session, new.attr.ino)?.filter(|_| job.from == job.to)
             {
                 let original = reuse(InodeNo(new.ino()), nlink, None);
                 self.originals.insert(at, (original, new.attr.nlink));

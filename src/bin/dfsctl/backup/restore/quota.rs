@@ -77,7 +77,7 @@ impl Allocation {
     /// The bytes and inodes that must be left in the quota for this step to succeed.  raftd checks
     /// no bytes for an adoption of a snapshot's data, so the file that it replaces can stay until
     /// then.
-    pub fn checked(&self) -> (i128, i128) {
+    pub fn required_balance(&self) -> (i128, i128) {
         if self.transfer == Transfer::Adopt && self.inline == 0 {
             (0, self.inodes.into())
         } else {

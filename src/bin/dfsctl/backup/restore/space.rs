@@ -224,7 +224,7 @@ impl Budget<'_> {
     }
 
     /// The replaced inode that this step frees.  Nothing is freed while a node is down.
-    fn release<'a>(&self, allocation: &'a Allocation) -> Option<&'a Release> {
+    fn freed_by<'a>(&self, allocation: &'a Allocation) -> Option<&'a Release> {
         allocation
             .release
             .as_ref()
@@ -288,7 +288,7 @@ impl Budget<'_> {
         self.removals().iter().for_each(|r| free.credit(r));
         for allocation in &self.plan.allocations {
             need.add(allocation.quota, allocation.charge());
-            if let Some(release) = self.release(allocation) {
+            if let Some(release) = self.freed_by(allocation) {
                 free.credit(release);
             }
         }
@@ -317,7 +317,7 @@ impl Budget<'_> {
         let mut has_writes = false;
         for (at, allocation) in allocations.iter().enumerate() {
             let own = allocation.quota;
-            let checked = allocation.checked();
+            let checked = allocation.required_balance();
             while let Some(quota) = later.short_of(own, checked) {
                 let cursor = cursors.entry(quota).or_default();
                 let next = at.max(*cursor);
@@ -325,7 +325,7 @@ impl Budget<'_> {
                 let Some(candidate) = allocations.get(next) else {
                     break;
                 };
-                let release = self.release(candidate).filter(|r| covers(quota, r.quota));
+                let release = self.freed_by(candidate).filter(|r| covers(quota, r.quota));
                 if let Some(release) = release.filter(|r| order.early.insert(r.ino)) {
                     later.credit(release);
                     pending.push(*release);
@@ -344,7 +344,7 @@ impl Budget<'_> {
             has_writes |= checked.0 > 0;
             now.debit(allocation);
             later.debit(allocation);
-            let release = self.release(allocation);
+            let release = self.freed_by(allocation);
             if let Some(release) = release.filter(|r| !order.early.contains(&r.ino)) {
                 later.credit(release);
                 pending.push(*release);

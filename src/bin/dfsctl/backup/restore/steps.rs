@@ -131,7 +131,7 @@ impl<'a> Steps<'a> {
         while let Some(visited) = self.walk.next(session)? {
             self.path = join(&self.job.to, self.walk.path());
             let step = match visited {
-                diff::Step::Entry(pair) => self.entry(session, pair)?,
+                diff::Step::Entry(pair) => self.step_for_entry(session, pair)?,
                 diff::Step::Leave(pair) => self
                     .touched
                     .pop()
@@ -147,12 +147,12 @@ impl<'a> Steps<'a> {
 
     /// Chooses the step for one name, or None if nothing changes.  It also notes whether the step
     /// changes the entries of the parent directory, whose time must then be set again.
-    fn entry(&mut self, session: &mut Session, pair: Pair) -> Outcome<Option<Step>> {
+    fn step_for_entry(&mut self, session: &mut Session, pair: Pair) -> Outcome<Option<Step>> {
         let is_dir = pair.is_dir();
         let step = match (pair.old, pair.new) {
             (old, None) => old.map(Step::Remove),
             (old, Some(new)) if is_dir => Some(Step::Enter(old, new)),
-            (old, Some(new)) => self.file(session, old, new)?,
+            (old, Some(new)) => self.step_for_file(session, old, new)?,
         };
         if let (Some(step), Some(is_touched)) = (&step, self.touched.last_mut()) {
             *is_touched |= !matches!(step, Step::Adjust(..) | Step::Enter(Some(_), _));
@@ -163,13 +163,13 @@ impl<'a> Steps<'a> {
 
     /// Chooses the step that makes the live file `old` equal to the snapshot's `new`, which is not
     /// a directory.  Returns None if the live file stays as it is.
-    fn file(
+    fn step_for_file(
         &mut self,
         session: &mut Session,
         old: Option<Node>,
         new: Node,
     ) -> Outcome<Option<Step>> {
-        let linked = self.decider.linked(&new);
+        let linked = self.decider.earlier_choice(&new);
         if let (None, Some(&reuse)) = (linked, self.choices.reused.get(&new.attr.ino)) {
             self.decider.link(&new, Some(reuse.ino.0));
             return Ok(Some(match old {
@@ -187,7 +187,7 @@ impl<'a> Steps<'a> {
         }
         self.decider.link(&new, linked.flatten());
         let origin = match self.walk.path() {
-            [] => owner::leftover(session, self.job, &new)?.map(Origin::Leftover),
+            [] => owner::find_leftover(session, self.job, &new)?.map(Origin::Leftover),
             _ => linked.map(Origin::Link),
         };
         Ok(Some(Step::Put(old, new, origin.unwrap_or(Origin::New))))
