@@ -61,7 +61,7 @@ use common::sys::signal::{Signal, Signals};
 use common::{fatal, log_info, log_warn, log_warnx};
 use raftd::Raftd;
 use respawn::RaftdState;
-use slot::Slot;
+use slot::{AfterStop, Slot};
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::fd::{AsFd, OwnedFd};
@@ -426,7 +426,7 @@ impl Parent {
         self.close_hooks();
         self.added.clear();
         for id in self.mount_ids(|_| true) {
-            self.mount_stop(id, false);
+            self.mount_stop(id, AfterStop::StayDetached);
         }
     }
 }

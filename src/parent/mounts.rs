@@ -21,7 +21,7 @@
 //! closes (fuse_dev_release).
 
 use super::fused::{await_start, spawn};
-use super::slot::{Device, Running, Session, Slot, State, Stopping, BACKOFF_MIN};
+use super::slot::{AfterStop, Device, Running, Session, Slot, State, Stopping, BACKOFF_MIN};
 use super::Parent;
 use crate::covered::Covered;
 use crate::mount::{self, Mounted};
@@ -129,7 +129,7 @@ impl Parent {
         let is_unmounted = |slot: &&mut Slot| slot.is_serving() && !slot.is_in_table();
         if let Some(slot) = self.mounts.get_mut(&id).filter(is_unmounted) {
             slot.next_clients.push(client);
-            return self.mount_stop(id, true);
+            return self.mount_stop(id, AfterStop::Remount);
         }
         let result = match self.mounts.get(&id).map(|slot| &slot.state) {
             Some(State::Running(_) | State::Paused(_)) => Err(CtlResult::AlreadyMounted),
@@ -156,24 +156,24 @@ impl Parent {
         if self.mounts.get(&id).is_none_or(Slot::is_detached) {
             return self.answer(client, CtlResult::NotMounted);
         }
-        self.mount_stop(id, false);
+        self.mount_stop(id, AfterStop::StayDetached);
         match self.mounts.get_mut(&id) {
             Some(slot) if !slot.is_detached() => slot.clients.push(client),
             _ => self.answer(client, CtlResult::Ok),
         }
     }
 
-    /// Begins to unmount and to end fused; with `remount` the mount is started again afterwards.  A
-    /// mount that must keep hiding the covered directory is only aborted, at `kill_at`.
-    pub fn mount_stop(&mut self, id: MountId, remount: bool) {
+    /// Begins to unmount and to end fused.  A mount that must keep hiding the covered directory is
+    /// only aborted, at `kill_at`.
+    pub fn mount_stop(&mut self, id: MountId, after: AfterStop) {
         let Some(slot) = self.mounts.get_mut(&id) else {
             return;
         };
-        if !remount {
+        if after == AfterStop::StayDetached {
             slot.failure = None;
         }
         if let State::Stopping(stop) = &mut slot.state {
-            stop.remount = remount;
+            stop.after = after;
             return;
         }
         match std::mem::replace(&mut slot.state, State::Detached) {
@@ -191,16 +191,16 @@ impl Parent {
                     unmount,
                     kill_at: Instant::now() + limit,
                     abort_first: stays,
-                    remount,
+                    after,
                 });
                 // Clients that were waiting for the start.
                 self.answer_waiting(id, CtlResult::Failed);
             }
             State::Paused(session) => {
                 drop(session);
-                self.finish_stop(id, remount);
+                self.finish_stop(id, after);
             }
-            State::Lost { .. } => self.finish_stop(id, remount),
+            State::Lost { .. } => self.finish_stop(id, after),
             State::Detached | State::Stopping(_) => self.forget_removed(id),
         }
     }
@@ -232,14 +232,14 @@ impl Parent {
     pub fn finish_stop_if_done(&mut self, id: MountId) {
         if let Some(State::Stopping(stop)) = self.mounts.get(&id).map(|slot| &slot.state) {
             if stop.fused.is_none() && stop.unmount.is_none() {
-                self.finish_stop(id, stop.remount);
+                self.finish_stop(id, stop.after);
             }
         }
     }
 
     /// Completes a stop after fused has exited: unmounts, unless the dead mount must stay, answers
     /// waiting clients, and remounts if asked.  Then starts the mounts that waited for this one.
-    fn finish_stop(&mut self, id: MountId, remount: bool) {
+    fn finish_stop(&mut self, id: MountId, after: AfterStop) {
         let Some(slot) = self.mounts.get_mut(&id) else {
             return;
         };
@@ -252,7 +252,7 @@ impl Parent {
         let next_clients = std::mem::take(&mut slot.next_clients);
         self.answer_waiting(id, CtlResult::Ok);
         self.forget_removed(id);
-        if remount && self.mounts.contains_key(&id) {
+        if after == AfterStop::Remount && self.mounts.contains_key(&id) {
             // A failure is logged.
             let _ = self.mount_start(id);
         }

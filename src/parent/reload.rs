@@ -17,7 +17,7 @@
 
 use super::inherit::MountOptions;
 use super::preflight::{check_fused, NEW_SOCKET};
-use super::slot::Slot;
+use super::slot::{AfterStop, Slot};
 use super::{Exec, Parent, Stop};
 use crate::{config, setup};
 use common::conf::{Conf, Mount, MountId, Peer};
@@ -114,7 +114,7 @@ impl Parent {
         let mut started = Vec::new();
         for was in old {
             let Some(is) = new.iter().find(|m| m.id == was.id) else {
-                self.mount_stop(was.id, false);
+                self.mount_stop(was.id, AfterStop::StayDetached);
                 continue;
             };
             let is_outdated = |slot: &&mut Slot| {
@@ -127,7 +127,7 @@ impl Parent {
             if slot.session().is_some() && MountOptions::of(was) == MountOptions::of(is) {
                 slot.renew();
             } else {
-                self.mount_stop(was.id, true);
+                self.mount_stop(was.id, AfterStop::Remount);
             }
         }
         for m in new.iter().filter(|m| m.auto) {

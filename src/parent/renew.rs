@@ -20,7 +20,7 @@
 
 use super::fused::{await_start, spawn};
 use super::restart::{CANCEL_LIMIT, HAND_OVER_LIMIT};
-use super::slot::{Renewal, Running, Slot, State};
+use super::slot::{AfterStop, Renewal, Running, Slot, State};
 use super::{Parent, Stop};
 use crate::mount;
 use common::conf::{Mount, MountId};
@@ -139,7 +139,7 @@ impl Parent {
         // The statfs helper cannot reach a mount that was unmounted lazily.
         let is_lost = |id: &&MountId| self.mounts.get(id).is_some_and(|slot| !slot.is_in_table());
         if let Some(&id) = due.iter().find(is_lost) {
-            return self.mount_stop(id, true);
+            return self.mount_stop(id, AfterStop::Remount);
         }
         for &id in &due {
             let (Some(m), Some(slot)) = (self.conf.mount(id), self.mounts.get_mut(&id)) else {

@@ -28,7 +28,7 @@
 //! instead.  That inherits the running children, starts its standbys, and goes through all phases.
 
 use super::inherit::{Inherited, InheritedMount, MountOptions, Passed, Status};
-use super::slot::{Device, Running, Slot, State};
+use super::slot::{AfterStop, Device, Running, Slot, State};
 use super::{Exec, Parent, SIGNALS, STOP_LIMIT};
 use crate::child::{dup, exec_error, Fused};
 use crate::watchdog::WatchedDevice;
@@ -350,7 +350,7 @@ impl Parent {
                     slot.state = State::Running(run);
                     if !is_same {
                         replaced.push(id);
-                        self.mount_stop(id, false);
+                        self.mount_stop(id, AfterStop::StayDetached);
                     }
                 }
                 Status::Paused(_) | Status::Lost => replaced.push(id),

@@ -163,6 +163,13 @@ pub enum Renewal {
     Killed,
 }
 
+/// What becomes of a mount once it has stopped.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum AfterStop {
+    StayDetached,
+    Remount,
+}
+
 pub struct Stopping {
     pub key: MountKey,
     /// None once it has exited.
@@ -172,7 +179,7 @@ pub struct Stopping {
     pub kill_at: Instant,
     /// At `kill_at`, only abort the mount, so that fused can exit cleanly.
     pub abort_first: bool,
-    pub remount: bool,
+    pub after: AfterStop,
 }
 
 impl Slot {

@@ -38,7 +38,7 @@ use super::{AsOf, AttrOut, State};
 use crate::state::access::Access;
 use crate::state::attr_readers::ANY_THREAD;
 use crate::state::ttl::Ttl;
-use crate::state::{CacheMode, TTL};
+use crate::state::{CacheMode, Outdated, TTL};
 use common::fs::{Attr, InodeNo, ReqId};
 use common::msg::FsOp;
 use std::time::Instant;
@@ -159,7 +159,7 @@ impl State {
         attr: Option<&Attr>,
         index: u64,
     ) {
-        self.inodes.clear_cache(ino, true);
+        self.inodes.clear_cache(ino, Outdated::AttrsAndData);
         self.data.invalidate(ino);
         if self.cache_mode == CacheMode::Kernel {
             return;
@@ -198,7 +198,7 @@ impl State {
     /// Drops all that fused itself has cached from before log `index`.
     pub(super) fn clear_caches(&mut self, index: u64) {
         self.names.clear_cache();
-        self.inodes.clear_all_caches(true);
+        self.inodes.clear_all_caches(Outdated::AttrsAndData);
         self.data.invalidate_all(index);
     }
 

@@ -18,7 +18,7 @@
 use super::interrupt::{Call, CallKind};
 use super::{DataReply, FilePos, OnResume, Ops, State, Ticket};
 use crate::state::kernel_cache::SETTLE_TIME;
-use crate::state::CacheMode;
+use crate::state::{CacheMode, Outdated};
 use crate::util::lock;
 use common::fs::{Cred, InodeNo};
 use common::msg::FusedToRaftd;
@@ -38,7 +38,9 @@ impl Ops {
             inode.has_xattrs = None;
             inode.reset_atime();
         }
-        state.inodes.clear_cache(ino, data.is_some());
+        state
+            .inodes
+            .clear_cache(ino, Outdated::with_data_from(data));
         state.data.invalidate(ino);
         if state.cache_mode == CacheMode::Fused || !state.inodes.is_known(ino) {
             return;
@@ -74,7 +76,7 @@ impl Ops {
     /// Handles a remote chown.  Linux checks against its cached owner until it fetches a new one.
     pub fn inval_owner(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
-        state.inodes.clear_cache(ino, false);
+        state.inodes.clear_cache(ino, Outdated::Attrs);
         if let Some(inode) = state.inodes.get(ino) {
             inode.set_owner_changed();
         }
@@ -132,7 +134,9 @@ impl Ops {
     /// Drops the attributes of `ino`, and its data from `data`, from fused's or the kernel's cache.
     pub(super) fn drop_cached_inode(&self, state: &mut State, ino: InodeNo, data: Option<u64>) {
         match state.cache_mode {
-            CacheMode::Fused => state.inodes.clear_cache(ino, data.is_some()),
+            CacheMode::Fused => state
+                .inodes
+                .clear_cache(ino, Outdated::with_data_from(data)),
             CacheMode::Kernel => {
                 if let Some(inode) = state.inodes.get(ino) {
                     inode.kernel_cache.begin_notify(data);

@@ -26,6 +26,7 @@ use super::pending::Pending;
 use super::readahead::{FillId, ReadPlan, Readahead, READAHEAD_INODES_MAX};
 use super::saved::{Fact, Saved};
 use super::ttl::Ttl;
+use super::Outdated;
 use common::fs::{
     atime_due, Attr, Fh, InodeNo, ReqId, Time, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG, S_ISGID, S_ISUID,
 };
@@ -320,8 +321,8 @@ impl<W> Inode<W> {
     }
 
     /// Records the pending mutation `id` of the bytes in `range`, and drops fused's cached copies.
-    pub fn begin_mutation(&mut self, id: ReqId, range: Range<u64>, changes_data: bool) {
-        self.clear_cache(changes_data);
+    pub fn begin_mutation(&mut self, id: ReqId, range: Range<u64>, outdated: Outdated) {
+        self.clear_cache(outdated);
         self.kernel_cache.note_local_change(Instant::now());
         self.activate().pending.begin(id, range);
     }
@@ -387,10 +388,10 @@ impl<W> Inode<W> {
         is_first
     }
 
-    /// Invalidates the cached attributes and, if `bytes` is set, the readahead data.
-    pub fn clear_cache(&mut self, bytes: bool) {
+    /// Invalidates the cached attributes, and the readahead data if that is `outdated` too.
+    pub fn clear_cache(&mut self, outdated: Outdated) {
         self.attr_valid = false;
-        if let Some(active) = self.active.as_deref_mut().filter(|_| bytes) {
+        if let (Outdated::AttrsAndData, Some(active)) = (outdated, &mut self.active) {
             active.readahead.clear();
         }
     }
@@ -609,16 +610,16 @@ impl<W> Inodes<W> {
         }
     }
 
-    pub fn clear_cache(&mut self, ino: InodeNo, bytes: bool) {
+    pub fn clear_cache(&mut self, ino: InodeNo, outdated: Outdated) {
         if let Some(inode) = self.table.get_mut(&ino) {
-            inode.clear_cache(bytes);
+            inode.clear_cache(outdated);
         }
     }
 
-    /// Invalidates the attributes that fused has cached and, if `bytes` is set, all readahead data.
-    pub fn clear_all_caches(&mut self, bytes: bool) {
+    /// Invalidates the attributes that fused has cached, and all readahead data if `outdated`.
+    pub fn clear_all_caches(&mut self, outdated: Outdated) {
         for inode in self.table.values_mut() {
-            inode.clear_cache(bytes);
+            inode.clear_cache(outdated);
         }
     }
 
@@ -726,11 +727,11 @@ mod tests {
         assert!(inodes.get(ino).unwrap().cached_attr().is_none(), "pending");
         inodes.activate(ino).pending.end(ReqId(1));
         assert!(inodes.get(ino).unwrap().cached_attr().is_some());
-        inodes.clear_cache(ino, false);
+        inodes.clear_cache(ino, Outdated::Attrs);
         assert!(inodes.get(ino).unwrap().cached_attr().is_none());
         inodes.drop_if_unused(InodeNo::ROOT);
         assert!(inodes.get(InodeNo::ROOT).is_some());
-        inodes.clear_all_caches(true);
+        inodes.clear_all_caches(Outdated::AttrsAndData);
         assert!(inodes.get(InodeNo::ROOT).unwrap().cached_attr().is_none());
     }
 

@@ -42,6 +42,24 @@ pub enum CacheMode {
     Fused,
 }
 
+/// What a change outdates in fused's own cache of an inode.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Outdated {
+    Attrs,
+    /// The readahead data too.
+    AttrsAndData,
+}
+
+impl Outdated {
+    /// For a change of the attributes and, if `offset` is set, of the data from there on.
+    pub fn with_data_from(offset: Option<u64>) -> Outdated {
+        match offset {
+            Some(_) => Outdated::AttrsAndData,
+            None => Outdated::Attrs,
+        }
+    }
+}
+
 /// The TTL behind gates, and on mounts that need no lease: `dirty` ones, and those of snapshots.
 pub const TTL: Duration = Duration::from_secs(3600);
 /// The TTL where invalidation is unreliable, as for names if fused cannot make them expire.

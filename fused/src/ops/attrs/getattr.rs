@@ -20,7 +20,7 @@ use crate::ops::request::{attr_of, unexpected_response, FALLBACK_TIMEOUT};
 use crate::ops::{AttrOut, Caller, Ops, Reply, Response, State, Ticket};
 use crate::state::access::Access;
 use crate::state::ttl::Ttl;
-use crate::state::{CacheMode, SHORT_TTL, TTL};
+use crate::state::{CacheMode, Outdated, SHORT_TTL, TTL};
 use crate::util::lock;
 use common::fs::{Attr, Cred, FsError, InodeNo, Time, S_IFDIR, S_IFREG};
 use common::msg::{FsOp, FsRep};
@@ -205,7 +205,7 @@ impl Ops {
         }
         let cached = is_root && state.attrs.root_attr.is_some();
         if state.inodes.get(ino).map_or(0, |inode| inode.index) < state.attrs.moved_index {
-            state.inodes.clear_cache(ino, false);
+            state.inodes.clear_cache(ino, Outdated::Attrs);
         }
         let may_use_cache = !state.strict && !needs_lease;
         let inode = state.inodes.get(ino).filter(|_| may_use_cache);

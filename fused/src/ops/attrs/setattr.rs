@@ -19,7 +19,7 @@ use crate::ops::request::{attr_of, unexpected_response};
 use crate::ops::{AttrOut, Caller, Completion, DataReply, Ops, Reply, Response, State};
 use crate::state::access::{capabilities_for, Access, WRITE};
 use crate::state::handle::Unapplied;
-use crate::state::CacheMode;
+use crate::state::{CacheMode, Outdated};
 use crate::util::lock;
 use common::fs::{Attr, Cred, Fh, InodeNo, SetAttr, SetTime, Statfs, FILE_MAX};
 use common::msg::{FsOp, FsRep, FusedToRaftd};
@@ -198,7 +198,7 @@ impl Ops {
         let then = Completion::Setattr(Box::new(setattr));
         let id = self.register(&mut state, self.deadline(), &op, then);
         let inode = state.inodes.get_or_new(ino);
-        inode.begin_mutation(id, range, set_size);
+        inode.begin_mutation(id, range, Outdated::with_data_from(set_to));
         let channel = self.channel_for(&state, ino);
         drop(state);
         channel.send(&FusedToRaftd::Req { id, cred, op });

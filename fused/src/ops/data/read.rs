@@ -25,7 +25,7 @@ use crate::ops::request::unexpected_response;
 use crate::ops::{DataReply, FilePos, Ops, State, Wake, TRIM_INTERVAL};
 use crate::state::backing::{Backing, Checksums, Verdict};
 use crate::state::readahead::{FillId, ReadPlan, READAHEAD_SIZE};
-use crate::state::CacheMode;
+use crate::state::{CacheMode, Outdated};
 use crate::util::{lock, spawn};
 use common::checksum::decode;
 use common::conf::Mount;
@@ -270,7 +270,7 @@ impl Ops {
             Some((data, index)) if !state.changes.inode_changed_since(ino, index) => {
                 state.inodes.fill_readahead(ino, fill, at, data);
             }
-            _ => state.inodes.clear_cache(ino, true),
+            _ => state.inodes.clear_cache(ino, Outdated::AttrsAndData),
         }
     }
 

@@ -20,6 +20,7 @@
 use crate::ops::errno::errno;
 use crate::ops::request::{attr_of, unexpected_response};
 use crate::ops::{Caller, Completion, FilePos, Ops, Reply, Response, Wake};
+use crate::state::Outdated;
 use crate::util::lock;
 use common::fs::{
     Cred, Fallocate, FallocateMode, Fh, FsError, InodeNo, KillPriv, Statfs, FILE_MAX, RESERVE_MAX,
@@ -135,7 +136,7 @@ impl Ops {
         let id = self.register(&mut state, self.deadline(), &op, then);
         // The range is open-ended, because the end of the file may move.
         let inode = state.inodes.get_or_new(ino);
-        inode.begin_mutation(id, offset..u64::MAX, true);
+        inode.begin_mutation(id, offset..u64::MAX, Outdated::AttrsAndData);
         let channel = self.channel_for(&state, ino);
         drop(state);
         channel.send(&FusedToRaftd::Req { id, cred, op });

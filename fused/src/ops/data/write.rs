@@ -39,7 +39,7 @@ use crate::ops::request::unexpected_response;
 use crate::ops::{Caller, Completion, FilePos, Locked, Ops, Reply, Response, State, Wake};
 use crate::raftd::{RaftdChannel, SMALL_PAYLOAD_MAX};
 use crate::state::handle::{Report, Rollback, Unapplied};
-use crate::state::CacheMode;
+use crate::state::{CacheMode, Outdated};
 use crate::util::lock;
 use common::early_reply::{Returns, WriteFacts};
 use common::fs::{Cred, Fh, FsError, InodeNo, KillPriv, FILE_MAX, IO_MAX};
@@ -347,7 +347,7 @@ impl Ops {
             offset..u64::MAX
         };
         let inode = state.inodes.get_or_new(ino);
-        inode.begin_mutation(id, range, true);
+        inode.begin_mutation(id, range, Outdated::AttrsAndData);
         if !direct {
             inode.kernel_cache.add_pages(end);
         }

@@ -16,7 +16,7 @@
 
 use super::lookup::is_dot;
 use crate::ops::{Dentry, Ops, State};
-use crate::state::CacheMode;
+use crate::state::{CacheMode, Outdated};
 use crate::util::lock;
 use common::fs::{InodeNo, ReqId};
 use common::msg::FsOp;
@@ -69,7 +69,7 @@ impl State {
                 // The name was not cached, so any inode may be the one that lost a link.
                 None if removes => {
                     self.changes.record_all(index);
-                    self.inodes.clear_all_caches(false);
+                    self.inodes.clear_all_caches(Outdated::Attrs);
                 }
                 _ => (),
             }
@@ -89,10 +89,10 @@ impl Ops {
         let known = state.inodes.is_known(parent);
         let next = state.prune_changes();
         state.changes.record_name(parent, name, index, next);
-        state.inodes.clear_cache(parent, false);
+        state.inodes.clear_cache(parent, Outdated::Attrs);
         state.names.missing.remove(parent, name);
         if let Some(ino) = lost {
-            state.inodes.clear_cache(ino, false);
+            state.inodes.clear_cache(ino, Outdated::Attrs);
             state.data.invalidate(ino);
         }
         if state.cache_mode == CacheMode::Fused {
@@ -130,8 +130,8 @@ impl Ops {
             CacheMode::Fused => {
                 let cached = state.names.name_cache.take(parent, name).flatten();
                 let both = [cached, lost].into_iter().flatten();
-                both.for_each(|ino| state.inodes.clear_cache(ino, false));
-                state.inodes.clear_cache(parent, false);
+                both.for_each(|ino| state.inodes.clear_cache(ino, Outdated::Attrs));
+                state.inodes.clear_cache(parent, Outdated::Attrs);
             }
             CacheMode::Kernel => {
                 if let Some(ino) = state.names.target(parent, name) {

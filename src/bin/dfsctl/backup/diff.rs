@@ -114,7 +114,12 @@ impl Pair {
 }
 
 impl Walk {
-    /// To walk one tree, pass it as `new`.  `with_data` fills `Node::data` in the new tree.
+    /// Starts a walk of the one tree below `top`, whose files appear as the `new` ones.
+    pub fn single(top: Option<Node>) -> Walk {
+        Walk::new(None, top, false)
+    }
+
+    /// Starts a walk of two trees side by side.  `with_data` fills `Node::data` in the new tree.
     pub fn new(old: Option<Node>, new: Option<Node>, with_data: bool) -> Walk {
         Walk {
             with_data,
@@ -279,7 +284,7 @@ fn compare(old: Option<(&[u8], &Node)>, new: Option<(&[u8], &Node)>) -> Option<O
 
 /// The fingerprint of the tree below the directory `top`.
 pub fn fingerprint(session: &mut Session, top: Node) -> Outcome<Fingerprint> {
-    let mut walk = Walk::new(None, Some(top), false);
+    let mut walk = Walk::single(Some(top));
     let mut sum = Fingerprint::default();
     while let Some(step) = walk.next(session)? {
         match step {
@@ -316,7 +321,7 @@ fn find_quotas(session: &mut Session, tree: &Tree, top: &Node) -> Outcome<Vec<Qu
             }
         }
     }
-    let mut walk = Walk::new(None, Some(top.clone()), false);
+    let mut walk = Walk::single(Some(top.clone()));
     let mut quotas = Vec::new();
     // The caller's own walk reports any damage.
     while let Some(step) = walk.next(session)? {

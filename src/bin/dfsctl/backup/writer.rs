@@ -408,7 +408,7 @@ impl Writer {
     /// have unfinished steps, and the name is unused only after `flush`.
     pub fn remove(&mut self, dir: &Handle, name: &[u8], ino: InodeNo, is_dir: bool) -> Outcome {
         if !is_dir {
-            return self.unlink(&ino.into(), dir, name.to_vec(), false);
+            return self.unlink(&ino.into(), dir, name.to_vec());
         }
         // Each directory on the way down, with its name and its listing.
         let mut levels = vec![(Handle::from(ino), name.to_vec(), Entries::of(ino))];
@@ -417,27 +417,30 @@ impl Writer {
                 Some(entry) if entry.kind == S_IFDIR => {
                     levels.push((entry.ino.into(), entry.name, Entries::of(entry.ino)));
                 }
-                Some(entry) => self.unlink(&entry.ino.into(), handle, entry.name, false)?,
+                Some(entry) => self.unlink(&entry.ino.into(), handle, entry.name)?,
                 None => {
                     let emptied = handle.clone();
                     let name = std::mem::take(name);
                     levels.pop();
                     let parent = levels.last().map_or(dir, |(parent, ..)| parent);
-                    self.unlink(&emptied, parent, name, true)?;
+                    self.rmdir(&emptied, parent, name)?;
                 }
             }
         }
         Ok(())
     }
 
-    /// Removes one entry after the earlier steps of its inode.  A directory must be empty by then.
-    pub fn unlink(&mut self, inode: &Handle, dir: &Handle, name: Vec<u8>, is_dir: bool) -> Outcome {
+    /// Removes one name of a file that is not a directory, after the earlier steps of its inode.
+    fn unlink(&mut self, inode: &Handle, dir: &Handle, name: Vec<u8>) -> Outcome {
         self.queue([inode, dir], When::InTurn, 0, move |[_, parent]| {
-            only(if is_dir {
-                FsOp::Rmdir { parent, name }
-            } else {
-                FsOp::Unlink { parent, name }
-            })
+            only(FsOp::Unlink { parent, name })
+        })
+    }
+
+    /// Removes a directory after the earlier steps of its inode.  It must be empty by then.
+    pub fn rmdir(&mut self, inode: &Handle, dir: &Handle, name: Vec<u8>) -> Outcome {
+        self.queue([inode, dir], When::InTurn, 0, move |[_, parent]| {
+            only(FsOp::Rmdir { parent, name })
         })
     }
 

@@ -124,7 +124,7 @@ impl Impact {
             attr,
             ..Node::default()
         });
-        let mut walk = Walk::new(None, node, false);
+        let mut walk = Walk::single(node);
         while let Some(step) = walk.next(session)? {
             if let Step::Entry(Pair { new: Some(old), .. }) = step {
                 self.removed.paths += 1;

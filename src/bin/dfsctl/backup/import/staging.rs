@@ -120,7 +120,7 @@ impl Staging {
     /// Removes the directory, with the tree if that is still there.  Then gives the parent `metadata`.
     pub fn close(&self, writer: &mut Writer, metadata: Option<&Metadata>) -> Outcome {
         self.remove_tree(writer)?;
-        writer.unlink(&self.dir, &self.parent, self.name.clone().into(), true)?;
+        writer.rmdir(&self.dir, &self.parent, self.name.clone().into())?;
         if let Some(metadata) = metadata {
             writer.set_metadata(&self.parent, metadata, None)?;
         }

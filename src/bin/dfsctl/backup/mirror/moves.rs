@@ -68,7 +68,7 @@ impl Moves {
         let mut arrivals = HashMap::new();
         let mut linked = HashSet::new();
         let top = Some(root.clone()).filter(|_| !records.is_first_run());
-        let mut walk = Walk::new(None, top, false);
+        let mut walk = Walk::single(top);
         while let Some(step) = walk.next(session)? {
             let node = match step {
                 Step::Entry(Pair { new: Some(it), .. }) if it.attr.is_file() => it,

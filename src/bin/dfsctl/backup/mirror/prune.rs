@@ -48,7 +48,7 @@ pub fn prune(
         cursor: Cursor::new(top).map_err(|e| label.failure(b"", e))?,
         levels: vec![Names::default()],
     };
-    let mut walk = Walk::new(None, Some(root.clone()), false);
+    let mut walk = Walk::single(Some(root.clone()));
     while let Some(step) = walk.next(session)? {
         let done = match step {
             Step::Entry(Pair {

@@ -180,7 +180,7 @@ fn has_common_past(
     };
     let mut is_reused = false;
     let mut has_files = false;
-    let mut walk = Walk::new(None, Some(tree.root_node(session)?), false);
+    let mut walk = Walk::single(Some(tree.root_node(session)?));
     while let Some(step) = walk.next(session)? {
         let node = match step {
             Step::Entry(Pair { new: Some(it), .. }) if !walk.path().is_empty() => it,
