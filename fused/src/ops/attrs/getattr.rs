@@ -17,7 +17,7 @@
 use crate::ops::errno::errno;
 use crate::ops::names::Getattr;
 use crate::ops::request::{attr_of, unexpected_response, FALLBACK_TIMEOUT};
-use crate::ops::{AttrOut, Caller, Ops, Reply, Response, State, Ticket};
+use crate::ops::{AttrOut, Caller, Locked, Ops, Reply, Response, State, Ticket};
 use crate::state::access::Access;
 use crate::state::ttl::Ttl;
 use crate::state::{CacheMode, Outdated, SHORT_TTL, TTL};
@@ -117,21 +117,7 @@ impl Ops {
         let began = Instant::now();
         let mut state = lock(&self.state);
         if state.cache_mode == CacheMode::Kernel {
-            let failed = state.take_lookup_error(thread, ino);
-            let is_lookup_process = state.is_lookup_process(caller.cred.uid);
-            drop(state);
-            let failed = failed.or_else(|| {
-                is_lookup_process
-                    .then(|| self.note_lookup_getattr(caller, ino))?
-                    .err()
-            });
-            return match failed {
-                Some(e) => reply(Err(e)),
-                None => self.fetch_attr(caller, (ino, !has_handle), None, |ops, out| match out {
-                    Ok(out) => ops.reply_when_mappable(out, reply),
-                    Err(e) => reply(Err(e)),
-                }),
-            };
+            return self.getattr_on_linux(state, caller, (ino, has_handle), reply);
         }
         let (is_dir, needs_parent) = self.note_vnode(&mut state, ino, thread);
         let fallback =
@@ -171,6 +157,32 @@ impl Ops {
             drop(state);
             reply(out);
         });
+    }
+
+    /// Handles GETATTR on Linux.  It reports an error that the caller's LOOKUP has left for it, or
+    /// else fetches the attributes.  One without a handle may precede a permission check.
+    fn getattr_on_linux(
+        &self,
+        mut state: Locked,
+        caller: Caller,
+        (ino, has_handle): (InodeNo, bool),
+        reply: Reply<AttrOut>,
+    ) {
+        let failed = state.take_lookup_error(caller.pid, ino);
+        let is_lookup_process = state.is_lookup_process(caller.cred.uid);
+        drop(state);
+        let failed = failed.or_else(|| {
+            is_lookup_process
+                .then(|| self.note_lookup_getattr(caller, ino))?
+                .err()
+        });
+        match failed {
+            Some(e) => reply(Err(e)),
+            None => self.fetch_attr(caller, (ino, !has_handle), None, |ops, out| match out {
+                Ok(out) => ops.reply_when_mappable(out, reply),
+                Err(e) => reply(Err(e)),
+            }),
+        }
     }
 
     /// Gets the attributes of `ino` from fused's caches or from raftd.  If raftd fails or is slow,

@@ -109,6 +109,27 @@ fn reply_or_report(failed: Option<Report>, result: Result<(), FsError>, reply: R
     reply(result.map_err(errno));
 }
 
+/// Copies `write`, and returns the callback that starts it over after a wait, or fails it if the
+/// wait has failed.
+fn resume_write(
+    cred: Cred,
+    write: WriteIn<'_>,
+    reply: Reply<u32>,
+) -> impl FnOnce(&Ops, Result<(), Errno>) + Send + 'static {
+    let data = write.data.to_vec();
+    let rest = WriteIn { data: &[], ..write };
+    move |ops: &Ops, waited: Result<(), Errno>| {
+        let write = WriteIn {
+            data: &data,
+            ..rest
+        };
+        match waited {
+            Ok(()) => ops.admit_write(lock(&ops.state), cred, write, ops.deadline(), reply),
+            Err(_) => ops.fail_write(&write, FsError::Io, reply),
+        }
+    }
+}
+
 impl State {
     /// Whether the reply must wait until the write is applied.  Besides O_SYNC, this holds for
     /// writeback of a mapping, where no program waits and the kernel passes an error on to msync(2)
@@ -212,36 +233,13 @@ impl Ops {
         }
         let missing = state.missing_guard(ino, write.mapped);
         if awaits_lease || missing.is_some() {
-            let data = write.data.to_vec();
-            let rest = WriteIn { data: &[], ..write };
-            let then = move |ops: &Ops, waited: Result<(), Errno>| {
-                let write = WriteIn {
-                    data: &data,
-                    ..rest
-                };
-                match waited {
-                    Ok(()) => ops.admit_write(lock(&ops.state), cred, write, ops.deadline(), reply),
-                    Err(_) => ops.fail_write(&write, FsError::Io, reply),
-                }
-            };
+            let then = resume_write(cred, write, reply);
             return match missing.filter(|_| !awaits_lease) {
                 Some(need) => self.seek_guard(state, need, Step::Change, Box::new(then)),
                 None => self.after_lease(state, then),
             };
         }
-        let append = write.flags & libc::O_APPEND != 0 && !write.mapped;
-        // Cached pages are dropped only when an append is applied, so one that has any must wait.
-        let cache = state.inodes.kernel_cache(ino);
-        let has_pages = cache.is_some_and(|cache| cache.has_pages(offset));
-        let outdates_pages = append && self.mount.async_append && has_pages;
-        let op = FsOp::Write {
-            ino,
-            offset,
-            len: write.data.len() as u32,
-            append,
-            kill_priv: write.kill_priv,
-            sync: state.is_sync(&write) || outdates_pages,
-        };
+        let op = self.write_op(&mut state, &write);
         let len = write.data.len();
         let is_o_direct = write.flags & O_DIRECT != 0;
         let failed = if write.mapped {
@@ -262,6 +260,24 @@ impl Ops {
         self.send_write(state, cred, (op, write), deadline, reply);
     }
 
+    /// Builds the request to raftd for `write`.
+    fn write_op(&self, state: &mut State, write: &WriteIn<'_>) -> FsOp {
+        let FilePos { ino, offset, .. } = write.at;
+        let append = write.flags & libc::O_APPEND != 0 && !write.mapped;
+        // Cached pages are dropped only when an append is applied, so one that has any must wait.
+        let cache = state.inodes.kernel_cache(ino);
+        let has_pages = cache.is_some_and(|cache| cache.has_pages(offset));
+        let outdates_pages = append && self.mount.async_append && has_pages;
+        FsOp::Write {
+            ino,
+            offset,
+            len: write.data.len() as u32,
+            append,
+            kill_priv: write.kill_priv,
+            sync: state.is_sync(write) || outdates_pages,
+        }
+    }
+
     /// Fails a write that was never sent.  Also drops its pages, so that the rejected data is
     /// neither read nor written back later: Linux has copied it there already.
     fn fail_write(&self, write: &WriteIn<'_>, e: FsError, reply: Reply<u32>) {
@@ -280,8 +296,8 @@ impl Ops {
     }
 
     /// Sends a write to raftd, and records it as pending.  It uses the control channel if the inode
-    /// has writes pending there, or if it is small and would not overtake a timed-out (`late`)
-    /// write on the bulk channel.  `WriteFacts::returns` decides whether it is acknowledged at once.
+    /// has writes pending there, or if it is small and would not overtake a timed-out write on
+    /// the bulk channel.  `WriteFacts::returns` decides whether it is acknowledged at once.
     fn send_write(
         &self,
         mut state: Locked,
@@ -298,11 +314,11 @@ impl Ops {
             unexpected_response();
         };
         let direct = !write.mapped && state.handles.get(fh).is_some_and(|h| h.direct);
-        let late = state.inflight.has_late(ino);
+        let has_late_write = state.inflight.has_late(ino);
         let active = state.inodes.activate(ino);
-        let follows = active.control_writes > 0;
+        let follows_control_write = active.control_writes > 0;
         let is_small = write.data.len() <= SMALL_PAYLOAD_MAX;
-        let on_control = follows || (is_small && !late);
+        let on_control = follows_control_write || (is_small && !has_late_write);
         let facts = WriteFacts {
             sync,
             append,
@@ -314,7 +330,8 @@ impl Ops {
             ..WriteFacts::default()
         };
         let ack_early = facts.returns() == Returns::AtOnce;
-        let may_cork = append && ack_early && follows && is_small && !late;
+        // A small append is held back (corked) behind a pending write, so that more can join it.
+        let may_cork = append && ack_early && follows_control_write && is_small && !has_late_write;
         if may_cork && self.extend_corked(&mut state, fh, &op, write.data) {
             drop(state);
             return reply(Ok(len));
@@ -334,17 +351,14 @@ impl Ops {
             reply: Some(reply),
             unapplied: None,
         };
-        let now = ack_early.then(|| pending.acknowledge()).flatten();
+        let early_reply = ack_early.then(|| pending.acknowledge()).flatten();
         let (_, end) = pending.inode_and_end();
         let then = Completion::Write(Box::new(pending));
         let id = self.register(&mut state, deadline, &op, then);
-        let range = if !append {
-            offset..end
-        } else if self.mount.async_append {
-            // After a remote truncation, it lands below the offset that the kernel expects.
-            0..u64::MAX
+        let range = if append {
+            self.append_range(offset)
         } else {
-            offset..u64::MAX
+            offset..end
         };
         let inode = state.inodes.get_or_new(ino);
         inode.begin_mutation(id, range, Outdated::AttrsAndData);
@@ -369,8 +383,18 @@ impl Ops {
         if !is_corked {
             channel.send_with(&request, write.data);
         }
-        if let Some(reply) = now {
+        if let Some(reply) = early_reply {
             reply(Ok(len));
+        }
+    }
+
+    /// The bytes that an append may change, which the kernel expects to land at `offset`.
+    fn append_range(&self, offset: u64) -> Range<u64> {
+        if self.mount.async_append {
+            // After a remote truncation, it lands below the offset that the kernel expects.
+            0..u64::MAX
+        } else {
+            offset..u64::MAX
         }
     }
 

@@ -15,15 +15,74 @@
 //! Rebuilding the state from a predecessor's saved state.  What the kernel has cached is invalidated
 //! at once if it needs a lease, and again, with the pages, when raftd has resumed the connection.
 
-use crate::ops::{Caller, Dentry, Ops};
+use crate::ops::{Caller, Dentry, Ops, State};
+use crate::state::access::Access;
 use crate::state::handle::Rollback;
-use crate::state::saved::{Fact, Inheritance};
+use crate::state::saved::{Fact, Inheritance, SavedFence};
 use crate::util::{boottime, lock};
 use common::fs::{Fh, FsError, InodeNo};
+use common::lock::LockRange;
 use common::log_warnx;
-use common::sys::holder;
+use common::sys::holder::{self, Holder};
 use nix::errno::Errno;
 use std::io;
+
+/// The saved facts that refer to a handle or an inode, and so must wait until those are restored.
+#[derive(Default)]
+struct DependentFacts {
+    /// The bool marks outdated permissions that the kernel may still use.
+    permissions: Vec<(InodeNo, Access, bool)>,
+    users: Vec<(Fh, u32)>,
+    lockers: Vec<(InodeNo, u64, Fh)>,
+    ranges: Vec<(InodeNo, u64, LockRange)>,
+    holders: Vec<(InodeNo, u64, Holder)>,
+    mappers: Vec<(Fh, u32)>,
+    fences: Vec<SavedFence>,
+    unreported: Vec<(Fh, FsError)>,
+    rollbacks: Vec<(Fh, u32, Option<u64>)>,
+    unapplied: Vec<(InodeNo, Option<Fh>)>,
+}
+
+impl DependentFacts {
+    /// Adds these facts to `state`, which must have all inodes and handles.  A write that was
+    /// acknowledged and not applied becomes an error of its handle.
+    fn restore(mut self, state: &mut State, kernel_caches: bool) {
+        for (ino, access, is_old) in self.permissions {
+            match state.inodes.get(ino) {
+                Some(inode) if is_old => inode.kernel_cache.add_old_access(ino, access),
+                Some(inode) if kernel_caches => inode.offer_access(access),
+                _ => (),
+            }
+        }
+        for (fh, uid) in self.users {
+            state.handles.set_user(fh, uid);
+        }
+        // A program's file is locked before its handle is published.
+        self.lockers
+            .retain(|(_, _, fh)| state.handles.get(*fh).is_some());
+        state
+            .locks
+            .restore(&self.lockers, &self.ranges, &self.holders);
+        for (fh, pid) in self.mappers {
+            state.handles.set_mapper(fh, pid);
+        }
+        for fence in self.fences {
+            state.add_fence(fence);
+        }
+        for (fh, error) in self.unreported {
+            if let Some(ino) = state.handles.get(fh).map(|handle| handle.ino) {
+                state.handles.fail(ino, Some(fh), error);
+            }
+        }
+        for (fh, pid, size) in self.rollbacks {
+            let rollback = Rollback::new(fh, pid, size, Errno::EIO);
+            state.handles.expect_rollback(fh, rollback, true);
+        }
+        for (ino, fh) in &self.unapplied {
+            state.handles.fail(*ino, *fh, FsError::Io);
+        }
+    }
+}
 
 impl Ops {
     /// Rebuilds this mount's state from the facts that the previous fused has saved.
@@ -34,17 +93,8 @@ impl Ops {
         state.takeover.has_reconnected = true;
         self.invalidations.note_root_attrs();
         state.names.note_takeover();
-        let mut unapplied = Vec::new();
-        let mut ranges = Vec::new();
-        let mut users = Vec::new();
-        let mut unreported = Vec::new();
-        let mut lockers = Vec::new();
-        let mut rollbacks = Vec::new();
-        let mut permissions = Vec::new();
         let is_gated = kernel_caches && state.needs_lease;
-        let mut holders = Vec::new();
-        let mut mappers = Vec::new();
-        let mut fences = Vec::new();
+        let mut later = DependentFacts::default();
         inheritance.for_each(|fact| match fact {
             Fact::Init(_) | Fact::Request { .. } => {}
             Fact::Inode(saved) => state.inodes.restore(saved, 0),
@@ -77,16 +127,16 @@ impl Ops {
                 }
                 state.handles.restore(saved);
             }
-            Fact::Access(ino, access) => permissions.push((ino, access, false)),
-            Fact::OldAccess(ino, access) => permissions.push((ino, access, true)),
-            Fact::HandleUser { fh, uid } => users.push((fh, uid)),
-            Fact::Unreported { fh, error } => unreported.push((fh, error)),
-            Fact::Unapplied { ino, fh } => unapplied.push((ino, fh)),
-            Fact::LockHandle { ino, owner, fh } => lockers.push((ino, owner, fh)),
-            Fact::LockRange { ino, owner, range } => ranges.push((ino, owner, range)),
-            Fact::LockHolder { ino, owner, holder } => holders.push((ino, owner, holder)),
-            Fact::Fence(fence) => fences.push(fence),
-            Fact::HandleMapper { fh, pid } => mappers.push((fh, pid)),
+            Fact::Access(ino, access) => later.permissions.push((ino, access, false)),
+            Fact::OldAccess(ino, access) => later.permissions.push((ino, access, true)),
+            Fact::HandleUser { fh, uid } => later.users.push((fh, uid)),
+            Fact::Unreported { fh, error } => later.unreported.push((fh, error)),
+            Fact::Unapplied { ino, fh } => later.unapplied.push((ino, fh)),
+            Fact::LockHandle { ino, owner, fh } => later.lockers.push((ino, owner, fh)),
+            Fact::LockRange { ino, owner, range } => later.ranges.push((ino, owner, range)),
+            Fact::LockHolder { ino, owner, holder } => later.holders.push((ino, owner, holder)),
+            Fact::Fence(fence) => later.fences.push(fence),
+            Fact::HandleMapper { fh, pid } => later.mappers.push((fh, pid)),
             Fact::SnapshotSlot { slot, id } => state.set_snapshot_slot(slot, id),
             Fact::Root(root) => state.set_root(root),
             // raftd may have renewed an expired lease while no fused ran.
@@ -95,7 +145,7 @@ impl Ops {
             Fact::IndexBytes { ino, offset, bytes } => {
                 state.locks.unwritten.insert(ino, offset, bytes);
             }
-            Fact::Rollback { fh, pid, size } => rollbacks.push((fh, pid, size)),
+            Fact::Rollback { fh, pid, size } => later.rollbacks.push((fh, pid, size)),
         })?;
         // No lease covers the long TTLs of the predecessor.
         if is_gated {
@@ -105,40 +155,10 @@ impl Ops {
                 state.names.gates.add_stale_file(ino);
             }
         }
-        for (ino, access, is_old) in permissions {
-            match state.inodes.get(ino) {
-                Some(inode) if is_old => inode.kernel_cache.add_old_access(ino, access),
-                Some(inode) if kernel_caches => inode.offer_access(access),
-                _ => (),
-            }
-        }
-        for (fh, uid) in users {
-            state.handles.set_user(fh, uid);
-        }
-        // A program's file is locked before its handle is published.
-        lockers.retain(|(_, _, fh)| state.handles.get(*fh).is_some());
-        state.locks.restore(&lockers, &ranges, &holders);
-        for (fh, pid) in mappers {
-            state.handles.set_mapper(fh, pid);
-        }
-        for fence in fences {
-            state.add_fence(fence);
-        }
-        for (fh, error) in unreported {
-            if let Some(ino) = state.handles.get(fh).map(|handle| handle.ino) {
-                state.handles.fail(ino, Some(fh), error);
-            }
-        }
-        for (fh, pid, size) in rollbacks {
-            let rollback = Rollback::new(fh, pid, size, Errno::EIO);
-            state.handles.expect_rollback(fh, rollback, true);
-        }
-        for (ino, fh) in &unapplied {
-            state.handles.fail(*ino, *fh, FsError::Io);
-        }
-        if !unapplied.is_empty() {
+        let count = later.unapplied.len();
+        later.restore(&mut state, kernel_caches);
+        if count > 0 {
             let point = self.mount.point.display();
-            let count = unapplied.len();
             log_warnx!("mount {point}: {count} acknowledged writes: possibly lost with fused");
         }
         let mut pinned: Vec<_> = state.handles.inodes().collect();
