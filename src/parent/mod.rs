@@ -270,16 +270,22 @@ impl Parent {
             None => parent.enter_settle_phase(Exec::Done),
         }
         parent.resume_mounts();
-        let is_wanted = |m: &&Mount| {
-            let is_idle = |slot: &Slot| slot.key().is_none() || slot.is_stopping();
-            let slot = parent.mounts.get(&m.id).filter(|slot| !slot.is_dismissed);
-            (m.auto || replaced.contains(&m.id)) && slot.is_some_and(is_idle)
-        };
-        let wanted = parent.conf.mounts.iter().filter(is_wanted);
-        parent.added = wanted.map(|m| m.id).collect();
+        parent.added = parent.mounts_to_start(&replaced);
         parent.start_added();
         parent.update_hooks();
         Ok(parent)
+    }
+
+    /// The mounts that a new parent must start: those that are `auto` or were `replaced` by the
+    /// restart, unless they are alive or the administrator has unmounted them.
+    fn mounts_to_start(&self, replaced: &[MountId]) -> Vec<MountId> {
+        let is_wanted = |m: &&Mount| {
+            let is_idle = |slot: &Slot| slot.key().is_none() || slot.is_stopping();
+            let slot = self.mounts.get(&m.id).filter(|slot| !slot.is_dismissed);
+            (m.auto || replaced.contains(&m.id)) && slot.is_some_and(is_idle)
+        };
+        let wanted = self.conf.mounts.iter().filter(is_wanted);
+        wanted.map(|m| m.id).collect()
     }
 
     /// The event loop: handles signals, messages from raftd and each fused, and timers.

@@ -235,6 +235,29 @@ fn member_header(
     }
     header.link_name(link.get(..LINKNAME_MAX_LEN).unwrap_or(link))?;
     header.mode(attr.mode & 0o7777)?;
+    set_numbers(&mut header, pax, attr, size)?;
+    header.entry_type(if is_link {
+        EntryType::Link
+    } else {
+        entry_type(node)
+    });
+    let (major, minor) = format::split_device(attr.rdev);
+    header.device(major, minor)?;
+    for (name, value) in node.xattrs.iter().filter(|_| !is_link) {
+        let (key, value) = format::xattr_record(name, value);
+        pax.add(&key, value);
+    }
+    Ok(header)
+}
+
+/// Stores a member's `size`, owner, group and modification time in its `header`.  A value that its
+/// field cannot hold goes into `pax`.
+fn set_numbers(
+    header: &mut HeaderBuilder,
+    pax: &mut PaxBuilder,
+    attr: &Attr,
+    size: u64,
+) -> Result<(), HeaderError> {
     if header.size(size).is_err() {
         header.size(0)?;
         pax.size(size);
@@ -252,22 +275,19 @@ fn member_header(
     if !seconds.is_ok_and(|seconds| header.mtime(seconds).is_ok()) || attr.mtime.nsec != 0 {
         pax.add("mtime", format::time_text(attr.mtime));
     }
-    header.entry_type(match node.kind() {
-        _ if is_link => EntryType::Link,
+    Ok(())
+}
+
+/// The tar type of a member that is not a hard link.
+fn entry_type(node: &Node) -> EntryType {
+    match node.kind() {
         S_IFDIR => EntryType::Directory,
         S_IFLNK => EntryType::Symlink,
         S_IFIFO => EntryType::Fifo,
         S_IFCHR => EntryType::Char,
         S_IFBLK => EntryType::Block,
         _ => EntryType::Regular,
-    });
-    let (major, minor) = format::split_device(attr.rdev);
-    header.device(major, minor)?;
-    for (name, value) in node.xattrs.iter().filter(|_| !is_link) {
-        let (key, value) = format::xattr_record(name, value);
-        pax.add(&key, value);
     }
-    Ok(header)
 }
 
 /// Splits a name into the prefix and name fields of a ustar header, if it fits them.

@@ -59,6 +59,7 @@ use common::transaction::TreePath;
 use decide::{Decider, Verdict};
 use plan::Plan;
 use std::collections::HashMap;
+use std::ffi::OsStr;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
@@ -107,29 +108,11 @@ pub fn main(args: Args, target: &Target) -> Outcome {
     // unix: `status` asks the control socket, until the first change.
     restrict("stdio unix");
 
-    let has_slash = from.has_slash();
-    let from = session.locate(&from)?;
-    let to = session.locate(&typed)?;
-    let snapshot = Tree::open(&mut session, Some(name))?;
-    // `link/` is the link itself if that has changed.  Otherwise it can only mean the link's files.
-    let means_files = has_slash && is_unchanged_link(&mut session, &snapshot, &from)?;
-    snapshot
-        .refuse_link(&mut session, &from, means_files)
-        .map_err(|failure| failure.at(format_args!("snapshot {}", snapshot.name)))?;
-    let means_files =
-        typed.has_slash() && from != to && is_unchanged_link(&mut session, &snapshot, &to)?;
-    Tree::live().refuse_link(&mut session, &to, means_files)?;
-    let source = snapshot.find(&mut session, &from)?;
-    if source.is_none() && !args.has('d') {
-        let text = format!("not found in snapshot {}", snapshot.name);
-        return Err(Failure::error(text).at(escape(&from.0)));
+    let job = Job::new(&mut session, name, &from, &typed)?;
+    if job.source.is_none() && !args.has('d') {
+        let text = format!("not found in snapshot {}", job.snapshot.name);
+        return Err(Failure::error(text).at(escape(&job.from.0)));
     }
-    let job = Job {
-        snapshot,
-        from,
-        source,
-        to,
-    };
     // A mistake is found before it costs a snapshot.
     let place = job.find_destination(&mut session, &Tree::live())?;
     let mut decider = Decider::default();
@@ -227,6 +210,34 @@ fn quotas_of(session: &mut Session, tree: &Tree) -> Outcome<Quotas> {
 }
 
 impl Job {
+    /// Opens the snapshot `name`, and resolves the source and the destination as the user has typed
+    /// them.  Fails if one leads through a symbolic link.
+    fn new(
+        session: &mut Session,
+        name: &OsStr,
+        typed_from: &UserPath,
+        typed_to: &UserPath,
+    ) -> Outcome<Job> {
+        let from = session.locate(typed_from)?;
+        let to = session.locate(typed_to)?;
+        let snapshot = Tree::open(session, Some(name))?;
+        // `link/` is the link itself if that has changed.  Otherwise it can only mean its files.
+        let means_files = typed_from.has_slash() && is_unchanged_link(session, &snapshot, &from)?;
+        snapshot
+            .refuse_link(session, &from, means_files)
+            .map_err(|failure| failure.at(format_args!("snapshot {}", snapshot.name)))?;
+        let means_files =
+            typed_to.has_slash() && from != to && is_unchanged_link(session, &snapshot, &to)?;
+        Tree::live().refuse_link(session, &to, means_files)?;
+        let source = snapshot.find(session, &from)?;
+        Ok(Job {
+            snapshot,
+            from,
+            source,
+            to,
+        })
+    }
+
     fn depth(&self) -> usize {
         self.to.names().count()
     }

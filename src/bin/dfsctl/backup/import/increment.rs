@@ -83,13 +83,10 @@ pub fn import(
     let mut top = check_base(session)?;
     // The quota of the top may be the administrator's own, or the global one.
     let has_top = staged.begin.quotas.iter().any(|q| q.path.is_empty());
-    let stays = |quota: &&CtlQuota| {
-        let dir = TreePath(quota.path.clone().into());
-        let mut names = full.names();
-        let is_above = dir.names().all(|name| names.next() == Some(name));
-        is_above && !(has_top && names.next().is_none())
-    };
-    for quota in quotas.iter().filter(stays) {
+    for quota in quotas
+        .iter()
+        .filter(|it| stays_in_force(it, &full, has_top))
+    {
         impact.check_quota(quota, staged.file.blocks * 512)?;
     }
     impact.check_space(session)?;
@@ -125,6 +122,15 @@ pub fn import(
         log_warnx!("dfsctl: {path}: imported, but {name} may still be held: see dfsctl health");
     }
     Ok(omissions)
+}
+
+/// Whether `quota` limits the directory `top` during the import: it is set above `top`, or on `top`
+/// itself unless the archive replaces that one (`has_top`).
+fn stays_in_force(quota: &CtlQuota, top: &TreePath, has_top: bool) -> bool {
+    let dir = TreePath(quota.path.clone().into());
+    let mut names = top.names();
+    let is_above = dir.names().all(|name| names.next() == Some(name));
+    is_above && !(has_top && names.next().is_none())
 }
 
 fn call(writer: &mut Writer, op: FsOp) -> Outcome<FsRep> {

@@ -188,14 +188,8 @@ impl Sum {
                 Step::Parent(model) => {
                     // Unlike the other directories, a parent gets its quota before its contents.
                     let limits = quotas_of(session, &job.snapshot)?.remove(&steps.path);
-                    if let (Some((limit_bytes, limit_inodes)), GLOBAL) = (limits, level.quota) {
-                        level.quota = self.plan.quotas.len();
-                        self.plan.quotas.push(CtlQuota {
-                            path: String::from_utf8_lossy(&steps.path).into_owned(),
-                            limit_bytes,
-                            limit_inodes,
-                            ..CtlQuota::default()
-                        });
+                    if let (Some(limits), GLOBAL) = (limits, level.quota) {
+                        level.quota = self.add_quota(&steps.path, limits);
                     }
                     self.create(level, &model, Transfer::Copy);
                 }
@@ -226,6 +220,19 @@ impl Sum {
             }
         }
         Ok(())
+    }
+
+    /// Adds the quota that the restore will set on the new directory `path`, and returns its index
+    /// in `Plan::quotas`.
+    fn add_quota(&mut self, path: &[u8], (limit_bytes, limit_inodes): (u64, u64)) -> usize {
+        let index = self.plan.quotas.len();
+        self.plan.quotas.push(CtlQuota {
+            path: String::from_utf8_lossy(path).into_owned(),
+            limit_bytes,
+            limit_inodes,
+            ..CtlQuota::default()
+        });
+        index
     }
 
     /// Notes the database to which the changed `path` belongs, if SQLite has locked that.  Only the
