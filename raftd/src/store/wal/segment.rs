@@ -314,20 +314,34 @@ impl SegmentPool {
         spare
     }
 
-    /// Takes the next spare for recovery, even the last one.  Prepares one if necessary.
+    /// Takes the next spare for recovery, even the last one.  Prepares one if necessary, with any
+    /// free space, because the log cannot be opened without it.
     pub fn take_any(self: &Arc<SegmentPool>) -> io::Result<Spare> {
-        self.ensure()?;
-        self.take(0)
-            .ok_or_else(|| io::Error::other("no spare segment"))
-    }
-
-    /// Prepares a spare on the calling thread, if there is none.
-    pub fn ensure(self: &Arc<SegmentPool>) -> io::Result<()> {
         // A free file that cannot be recycled is removed, and yields no spare.
         while self.ready() == 0 {
             self.prepare(false)?;
         }
+        self.take(0)
+            .ok_or_else(|| io::Error::other("no spare segment"))
+    }
+
+    /// Prepares a spare on the calling thread, if there is none.  Fails with ENOSPC if a new file
+    /// would take the space of apply.
+    pub fn ensure(self: &Arc<SegmentPool>) -> io::Result<()> {
+        while self.ready() == 0 {
+            self.prepare_if_space(false)?;
+        }
         Ok(())
+    }
+
+    /// Like `prepare`, but fails with ENOSPC if a new file would take the space of apply.
+    fn prepare_if_space(self: &Arc<SegmentPool>, shrinks: bool) -> io::Result<()> {
+        let can_recycle = !self.spares.lock().free.is_empty();
+        if can_recycle || self.has_space_for_new() {
+            self.prepare(shrinks)
+        } else {
+            Err(Errno::ENOSPC.into())
+        }
     }
 
     pub fn close(&self) {
@@ -338,12 +352,7 @@ impl SegmentPool {
     /// The spare thread: prepares spares, and wakes the flush thread after each attempt.
     pub fn run(self: Arc<SegmentPool>, shared: &WalShared) {
         while self.wait_for_work() {
-            let can_recycle = !self.spares.lock().free.is_empty();
-            let made = if can_recycle || self.has_space_for_new() {
-                self.prepare(self.must_shrink(shared))
-            } else {
-                Err(Errno::ENOSPC.into())
-            };
+            let made = self.prepare_if_space(self.must_shrink(shared));
             if self.spares.lock().closed {
                 return;
             }
@@ -418,9 +427,10 @@ impl SegmentPool {
     fn must_shrink(&self, shared: &WalShared) -> bool {
         let ready = self.ready();
         let live = shared.counters.segments.load(Ordering::Relaxed) as usize;
-        ready >= KEPT
-            && ready + live >= FILES_MIN
-            && self.account.is_overdrawn(|| Disk::of(&self.files.dir))
+        let can_continue = ready >= KEPT && ready + live >= FILES_MIN;
+        // An overwrite adds nothing to the backlog, so only its claim shows that it lacks space.
+        let is_overdrawn = || self.account.is_overdrawn(|| Disk::of(&self.files.dir));
+        can_continue && (self.account.is_log_claimed() || is_overdrawn())
     }
 
     /// Whether the spare thread must act at once: too few spares are ready, or a file can be
@@ -622,78 +632,4 @@ pub(super) fn decode_header(head: &[u8]) -> Option<(SegmentId, u64, u64)> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::WalError;
-    use super::*;
-
-    #[test]
-    fn a_read_error_is_damage() {
-        // Address 0 is not mapped, so reading this file there fails with EIO.
-        let unreadable = Path::new("/proc/self/mem");
-        if !unreadable.exists() {
-            return;
-        }
-        let dir = crate::store::test_dir("unread");
-        let pool = SegmentPool::new(&dir, 1 << 20).unwrap();
-        let Spare { segment, .. } = pool.take_any().unwrap();
-        segment.read_exact_at(&mut [0; 8], 0).unwrap();
-        assert!(!pool.is_damaged());
-        pool.files.evict(segment.id());
-        let path = pool.files.path(segment.id());
-        fs::remove_file(&path).unwrap();
-        std::os::unix::fs::symlink(unreadable, &path).unwrap();
-        let failed = segment.read_exact_at(&mut [0; 8], 0).unwrap_err();
-        assert!(pool.is_damaged(), "{failed}");
-        assert!(WalError::from(failed).is_damage());
-        fs::remove_dir_all(dir).unwrap();
-    }
-
-    #[test]
-    fn the_old_name_of_an_interrupted_rename_is_not_recycled() {
-        let dir = crate::store::test_dir("linked");
-        let pool = SegmentPool::new(&dir, 1 << 20).unwrap();
-        let old = SegmentId(1);
-        let new = SegmentId(5);
-        pool.start(new, []);
-        let in_use = pool.take_any().unwrap();
-        fs::hard_link(pool.files.path(new), pool.files.path(old)).unwrap();
-        pool.release(old);
-        let next = pool.take_any().unwrap();
-        assert!(matches!(pool.open(new).unwrap(), SegmentFile::Segment(_)));
-        let inode = |spare: &Spare| spare.file.metadata().unwrap().ino();
-        assert_ne!(inode(&in_use), inode(&next));
-        fs::remove_dir_all(dir).unwrap();
-    }
-
-    #[test]
-    fn a_disk_with_free_space_keeps_the_segments_of_a_burst() {
-        let dir = crate::store::test_dir("burst");
-        let mut pool = SegmentPool::new(&dir, 1 << 16).unwrap();
-        Arc::get_mut(&mut pool).unwrap().wanted = SPARES_MIN;
-        pool.start(SegmentId(1), []);
-        let burst: Vec<_> = (0..20).map(|_| pool.take_any().unwrap()).collect();
-        for spare in burst {
-            pool.release(spare.segment.id());
-            pool.prepare(false).unwrap();
-        }
-        let wanted = if pool.has_plenty() {
-            SPARES
-        } else {
-            SPARES_MIN
-        };
-        assert_eq!(fs::read_dir(&dir).unwrap().count(), wanted + SPARES_OVER);
-        fs::remove_dir_all(dir).unwrap();
-    }
-
-    #[test]
-    fn header_round_trip() {
-        let head = encode_header(SegmentId(7), 8, 9);
-        assert_eq!(decode_header(&head), Some((SegmentId(7), 8, 9)));
-        for at in 0..head.len() {
-            let mut bad = head.clone();
-            bad[at] ^= 1;
-            assert_eq!(decode_header(&bad), None);
-        }
-        assert_eq!(decode_header(&head[..35]), None);
-    }
-}
+mod tests;

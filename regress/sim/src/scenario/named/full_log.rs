@@ -16,17 +16,21 @@
 
 use super::test_file::{await_that, TestFile};
 use super::Scenario;
+use crate::digests;
 use crate::host::WRITE_MAX;
 use crate::intercept::Space;
 use crate::kernel::disk::{self, FileSet};
 use crate::kernel::inodes::block_sync;
 use crate::kernel::now;
+use crate::random::range;
 use crate::scenario::cluster::{Cluster, CONVERGENCE_BOUND};
 use crate::scenario::fault::Fault::{Down, SlowFiles};
 use crate::scenario::fault::Outage::{Kill, Stop};
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
 use common::ctl::MemberRole::Witness;
+use raftd::env::tuning::scaled;
+use raftd::store::reserves::Use;
 use std::sync::Arc;
 use std::thread::{scope, sleep};
 use std::time::Duration;
@@ -38,6 +42,9 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     full_log_on_witness,
     log_ahead_of_apply,
     log_ahead_of_blocked_sync,
+    crash_with_full_log,
+    crashes_during_catch_up,
+    overwrite_needs_space_of_log,
 ];
 
 /// Calls fail after this time without a quorum, and locks expire.
@@ -106,30 +113,40 @@ fn full_log_on_witness() {
 
 /// A follower receives entries faster than it applies them.  Its log leaves the space that they need.
 fn log_ahead_of_apply() {
-    catch_up(Duration::ZERO);
+    catch_up(|_| {});
 }
 
 /// It does so too while OpenBSD's sync(2) delays its checkpoint.
 fn log_ahead_of_blocked_sync() {
-    catch_up(secs(30));
+    catch_up(|_| {
+        block_sync(3, true);
+        sleep(secs(30));
+        block_sync(3, false);
+    });
 }
 
-fn catch_up(sync_delay: Duration) {
+/// It does so too if it crashes meanwhile, although each recovery can begin a new segment.
+fn crashes_during_catch_up() {
+    catch_up(|cluster| {
+        for _ in 0..12 {
+            sleep(ms(range(20..=200)));
+            cluster.heal(cluster.inject(Down(3, Kill)));
+        }
+    });
+}
+
+/// Host 3, which has the smallest disk, misses the entries that fill the file system.  `meanwhile`
+/// runs when it has returned.
+fn catch_up(meanwhile: fn(&Cluster)) {
     let cluster = without_log_limit(Layout::static_peers(3));
     let file = TestFile::create(&cluster, "file");
-    let size = disk::size(3);
-    for host in [1, 2] {
-        let bytes = 10 * size.bytes;
-        disk::set_size(host, Space { bytes, ..size });
-    }
+    let size = make_smallest(3);
     let down = cluster.inject(Down(3, Stop));
     file.fill_file_system();
     overwrite(&cluster, &file, size.bytes / 2, PAUSE_MAX);
     cluster.inject(SlowFiles(3, FileSet(u64::MAX), ms(50)));
     cluster.heal(down);
-    block_sync(3, !sync_delay.is_zero());
-    sleep(sync_delay);
-    block_sync(3, false);
+    meanwhile(&cluster);
     cluster.retry("catch-up", || {
         if cluster.node(3).is_current() {
             Ok(())
@@ -138,6 +155,63 @@ fn catch_up(sync_delay: Duration) {
         }
     });
     cluster.finish();
+}
+
+/// A recovery uses the last spare segment.  Another one would fit on the disk, but only in the space
+/// that apply and checkpoints need.
+fn crash_with_full_log() {
+    let cluster = without_log_limit(Layout::static_peers(3));
+    let file = TestFile::create(&cluster, "file");
+    let mut size = make_smallest(2);
+    cluster.inject(Down(3, Kill));
+    await_that("lack of spares", || {
+        overwrite(&cluster, &file, WRITE_MAX as u64 / 2, PAUSE_MAX);
+        digests::store(2).log().stats().no_space
+    });
+    size.bytes -= disk::free(2).bytes;
+    size.bytes += segment_bytes() + Use::Apply.floor(size.bytes) / 4;
+    disk::set_size(2, size);
+    scope(|threads| {
+        threads.spawn(|| file.write_bytes(1, 0, vec![2]));
+        // Recovery copies an entry that no durability marker follows.
+        disk::wait_for_sync(2, PAUSE_MAX);
+        cluster.heal(cluster.inject(Down(2, Kill)));
+    });
+    overwrite(&cluster, &file, WRITE_MAX as u64, PAUSE_MAX);
+    cluster.finish();
+}
+
+/// Another program fills a disk, which stops apply even at an overwrite.  The node resumes by itself
+/// with the space of the log that it has kept for a dead peer.
+fn overwrite_needs_space_of_log() {
+    let cluster = without_log_limit(Layout::static_peers(3));
+    let file = TestFile::create(&cluster, "file");
+    let size = make_smallest(2);
+    overwrite(&cluster, &file, WRITE_MAX as u64, PAUSE_MAX);
+    cluster.inject(Down(3, Kill));
+    overwrite(&cluster, &file, segment_bytes(), PAUSE_MAX);
+    // Only the log up to a checkpoint can be freed.
+    sleep(secs(40));
+    cluster.node(2).edit().had_full_disk = true;
+    disk::set_free(2, Some(Use::Apply.floor(size.bytes) / 4));
+    overwrite(&cluster, &file, WRITE_MAX as u64, PAUSE_MAX);
+    cluster.retry("read", || file.read(2));
+    disk::set_free(2, None);
+    cluster.finish();
+}
+
+fn segment_bytes() -> u64 {
+    scaled(64 << 20)
+}
+
+/// Makes the other two disks much larger than that of `host`, and returns the size of that.
+fn make_smallest(host: usize) -> Space {
+    let size = disk::size(host);
+    for other in (1..=3).filter(|other| *other != host) {
+        let bytes = 10 * size.bytes;
+        disk::set_size(other, Space { bytes, ..size });
+    }
+    size
 }
 
 /// Forms a cluster whose log limit is beyond its disks.
