@@ -156,6 +156,7 @@ fn query(source: &Source) -> io::Result<Vec<SocketAddr>> {
 
 /// Runs a shell command and returns its output.  Fails unless it succeeds within `COMMAND_TIMEOUT`.
 /// Its process group is killed, unless it has succeeded and all its processes have closed the output.
+/// So background processes that close the output survive, and can accumulate with each query.
 fn run_command(command: &str) -> io::Result<Vec<u8>> {
     let until = Instant::now() + COMMAND_TIMEOUT;
     let mut child = Command::new("/bin/sh")

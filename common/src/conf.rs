@@ -59,7 +59,7 @@ pub const CONF_FILE: &str = "/etc/dfsd.conf";
 
 pub const NODE_RANGE: RangeInclusive<u64> = 1..=65535;
 pub const PORT_RANGE: RangeInclusive<u64> = 1..=65535;
-/// Seconds.
+/// The `timeout` option of a mount, in seconds.
 pub const TIMEOUT_RANGE: RangeInclusive<u64> = 1..=3600;
 /// Seconds.
 pub const MAXAGE_RANGE: RangeInclusive<u64> = 1..=31536000;
@@ -77,6 +77,7 @@ pub const HOUR_RANGE: RangeInclusive<u64> = 0..=24;
 pub const VOTERS_MAX: usize = 7;
 /// The most `discover` statements.
 pub const SOURCES_MAX: usize = 8;
+/// The most mounts on one node.
 pub const MOUNTS_MAX: usize = 32;
 /// Longest cluster name and peer description, in bytes.
 pub const LABEL_MAX: usize = 63;

@@ -39,6 +39,8 @@ use std::path::Path;
 /// the rest for the log, the mounts, passed descriptors and the audit connections of file clients.
 const NOFILE: u64 = 4096;
 const PARTS: u64 = 9;
+/// The most descriptors in one part.  So a node serves at most this many `dfsctl lock` commands
+/// at a time, and as many file and backup commands.
 const PART_MAX: u64 = 128;
 /// The limit that is assumed if it cannot be raised.
 const NOFILE_LEAST: u64 = 256;

@@ -71,6 +71,7 @@ pub fn add_peer(p: &mut Parser, draft: &mut Draft, peer: Peer, at: &Location) {
 
 /// Adds a mount, and reports conflicting options and nested mount points.  dfsd would have to reach
 /// an inner mount point through the outer mount, which blocks until the cluster answers.
+/// No two of the options `ahead`, `dirty` and `strict` can be combined.
 pub fn add_mount(p: &mut Parser, draft: &mut Draft, mount: Mount, at: &Location) {
     let point = mount.point.display();
     if mount.strict && mount.dirty {

@@ -17,6 +17,7 @@
 //! A log entry has only one payload, so a transaction carries no file data.  `Op::Stage` first
 //! creates a file without a name, and ordinary writes fill it.  It is an orphan that only its own
 //! session holds, so it is freed if its client or its node dies before a transaction links it.
+//! Until the transaction commits, both the old file and the staged one need space and quota.
 
 use super::dirent::{self, NameRecord};
 use super::effects::Reply;

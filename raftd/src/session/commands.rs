@@ -147,6 +147,7 @@ impl CommandLocks {
 
     /// Removes the entries that satisfy `which`, and releases their locks.  If a command has run,
     /// that must follow its last changes; returns the tasks that wait for them and then unlock.
+    /// A hung mount therefore delays the next holder of the lock.
     fn remove(&self, which: impl Fn(&Entry) -> bool) -> Vec<JoinHandle<()>> {
         let gone: Vec<_> = self.table.lock().extract_if(|_, it| which(it)).collect();
         let mut releases = Vec::new();

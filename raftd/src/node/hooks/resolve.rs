@@ -17,6 +17,7 @@
 //!
 //! An absolute target, or ".." at the root of a mount, leads into the local file system.  raftd
 //! cannot see that, so it follows only the direct path from there to a mount point of dfsd.conf.
+//! The target of any other link into the local file system is not watched; dfsctl health says so.
 
 use super::watch::Watch;
 use crate::fs::{dirent, inode, OpError};

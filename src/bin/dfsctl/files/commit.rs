@@ -102,7 +102,8 @@ fn translate(session: &mut Session, plan: &Plan) -> Outcome<Transaction> {
     }
 }
 
-/// Fails if `lines`, which has the line of each earlier path, already has `path`.
+/// Fails if `lines`, which has the line of each earlier path, already has `path`.  A script can
+/// have only one condition and one change for each path.
 fn check_once<T>(
     lines: &mut HashMap<Vec<u8>, usize>,
     path: &TreePath,
