@@ -23,7 +23,7 @@ const LOW: u32 = 0xffff;
 
 /// Converts a stored device number, in the encoding of Linux, to that of OpenBSD.  A number with
 /// bits in 16-19 stays as it is: either release 0.2.0 has stored it in OpenBSD's encoding, or its
-/// major is too large for that.
+/// major is too large for that.  So OpenBSD shows wrong numbers for a major above 255.
 pub fn to_openbsd(stored: u32) -> u32 {
     match stored >> 16 & 0xf {
         0 => stored >> 20 << 16 | stored & LOW,

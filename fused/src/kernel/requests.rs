@@ -462,6 +462,7 @@ impl Filesystem for Device {
             let bsize = BLOCK as u32;
             let files = st.inodes;
             let ffree = st.inodes_free;
+            // OpenBSD's pathconf(2) does not report this limit.
             let namelen = NAME_MAX as u32;
             let avail = st.bytes_available / BLOCK;
             reply.statfs(blocks, free, avail, files, ffree, bsize, namelen, bsize);

@@ -52,6 +52,7 @@ pub(super) type RecentCreds = HashMap<u32, (Cred, Instant)>;
 impl Ops {
     /// Whether idmapped mounts can be allowed.  Linux then omits the caller's IDs from requests, so
     /// /proc must show every thread.
+    /// With hidepid it does not, and idmapped mounts do not work.
     pub fn allows_idmap(&self) -> bool {
         self.processes.as_ref().is_some_and(|all| all.shows_all())
     }

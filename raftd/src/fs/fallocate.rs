@@ -55,6 +55,7 @@ pub fn rest(what: &Fallocate) -> Option<Fallocate> {
 impl Execution<'_, '_> {
     /// Applies fallocate(2) to the part of the range that fits in one log entry; the proposer
     /// submits the `rest`.  Logs from before incremental trimming apply the entire range at once.
+    /// If a part fails, the earlier parts remain in effect.
     pub(super) fn fallocate(&mut self, ino: InodeNo, what: &Fallocate) -> OpResult<Reply> {
         let mut inode = inode::load(self.tx, ino)?;
         check_file(&inode)?;

@@ -282,6 +282,7 @@ impl Retention {
         // A configured limit and a resync are respected for as long as the log can be written.
         let lacks_space = is_stalled || store.log().stats().no_space && !has_limit && !has_resync;
         // A witness cannot serve a resync, so it keeps what no live data node has applied.
+        // With a full disk it stalls for `RETENTION_GRACE`, and until such a node is up.
         let data_nodes = live.iter().filter(|view| !view.is_witness);
         let forced = if store.is_witness() {
             checkpoint.min(data_nodes.map(|view| view.applied).max().unwrap_or(0))

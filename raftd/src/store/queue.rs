@@ -67,6 +67,7 @@ const COPY_WEIGHT: u64 = 4;
 const PAYLOADS_MAX: u64 = 1 << 20;
 const ALL_PAYLOADS_MAX: u64 = 24 << 20;
 /// Apply waits while all queues together take more memory than this.
+/// Slow I/O on several files at once can therefore delay all other files.
 const MEMORY_MAX: u64 = 32 << 20;
 /// Apply waits while a queue delays a checkpoint and the metadata overlay is larger than this.
 const OVERLAY_MAX: u64 = 64 << 20;

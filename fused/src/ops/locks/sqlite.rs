@@ -23,6 +23,7 @@
 //! wait for that guard fails they are refused, and SQLite tries again.  turn.rs passes the guard
 //! from mount to mount.  index.rs gives each mount an index of its own, and index_locks.rs grants
 //! the locks on that.
+//! After another mount has written, the next transaction rebuilds the index from the entire log.
 //!
 //! | Request | Guard |
 //! | --- | --- |

@@ -156,6 +156,7 @@ impl Ops {
 
     /// Fails with the unreported error of an acknowledged write: a program that publishes an open
     /// file, as with O_TMPFILE, would otherwise learn only at close that it is incomplete.
+    /// Fails with ENOENT if the source is replaced during the call.
     pub fn link(&self, caller: Caller, ino: InodeNo, at: Dentry, reply: Reply<EntryOut>) {
         let parent = at.parent;
         let name = at.name.to_vec();

@@ -129,6 +129,7 @@ pub fn is_fenced(v: &View<'_>, session: SessionId, op: &Op) -> MetaResult<bool> 
 ///
 /// The `pid` of a log's guard has the low bits of the database's inode number, or 0 if those are
 /// unknown.  The index is found through the processes that have locked the database.
+/// So a process that loses its locks on one database loses those on all that it has in WAL mode.
 fn with_databases(
     v: &View<'_>,
     session: SessionId,
