@@ -222,6 +222,18 @@ pub fn blackhole_connections(a: usize, b: usize) {
     });
 }
 
+/// Makes the connections that `from` has opened to `to` drop all packets.
+pub fn blackhole_outgoing(from: usize, to: usize) {
+    with(|k| {
+        let mut chosen = k.connections(from, to);
+        // The socket that connects is created before the one that is accepted.
+        chosen.retain(|[own, peer]| own < peer);
+        for id in chosen.concat() {
+            k.route(id).is_blackholed = true;
+        }
+    });
+}
+
 /// A host that loses power forgets its connections without telling its peers.
 pub fn set_power(host: usize, on: bool) {
     with(|k| {

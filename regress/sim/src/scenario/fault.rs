@@ -63,6 +63,8 @@ pub enum Fault {
     Suspend(usize, Duration),
     Reset(usize, usize),
     DeadConnections(usize, usize),
+    /// Affects all connections that the first host has opened to the second, and no others.
+    DeadOutgoing(usize, usize),
     FlipBit(usize, Area),
     /// Parts per million.
     ClockDrift(usize, i64),
@@ -103,7 +105,7 @@ impl Fault {
             Fault::Pause(..) => "pause",
             Fault::Suspend(..) => "suspend",
             Fault::Reset(..) => "connection reset",
-            Fault::DeadConnections(..) => "dead connections",
+            Fault::DeadConnections(..) | Fault::DeadOutgoing(..) => "dead connections",
             Fault::FlipBit(_, Area::Log) => "flipped bit in the log",
             Fault::FlipBit(_, Area::Data) => "flipped bit in file data",
             Fault::FlipBit(_, Area::Meta) => "flipped bit in metadata",

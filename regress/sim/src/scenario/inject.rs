@@ -41,6 +41,7 @@ impl Cluster {
             Fault::Suspend(host, length) => self.node(host).host.suspend(length),
             Fault::Reset(a, b) => net::reset_connections(a, b),
             Fault::DeadConnections(a, b) => net::blackhole_connections(a, b),
+            Fault::DeadOutgoing(from, to) => net::blackhole_outgoing(from, to),
             Fault::FlipBit(host, area) => has_effect = disk::flip_bit(host, area),
             Fault::ClockJump(host, millis) => clock::step_wall(host, millis),
             Fault::ClockDrift(host, ppm) => clock::set_drift(host, ppm),

@@ -13,6 +13,42 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Scripted tests of the conditions under which a distant follower commits its own proposals.
+//!
+//! Without a condition of raftd/src/raft/early_commit.rs, this scenario `early_commit_*` fails:
+//!
+//! | Condition | Scenario |
+//! | --- | --- |
+//! | the leader has flushed the entry | `awaits_leaders_flush` |
+//! | the two nodes are a majority of the voters | `with_five_voters` |
+//! | a learner does not count | `on_learner` |
+//! | the newest membership counts, not the committed one | `during_promotion` |
+//! | the follower's openraft accepts the empty Append | `offer_before_election` |
+//! | a read index waits for the last offer, and is raised to it | `is_seen_everywhere` |
+//! | the backlog is small | `behind_backlog` |
+//! | each of the two nodes finds the other distant | `only_at_a_distance` |
+//!
+//! The simulator has no mixed versions.  Without the check of the cluster version,
+//! cluster/programs/conformupgrade.py fails.
+//!
+//! No scenario fails without just one of the other conditions:
+//!
+//! - **Both sets of a joint membership.**  raftd changes one voter at a time, for which openraft
+//!   logs no joint membership.  In one that an earlier release has left, the sets differ by one
+//!   voter, so a majority of either overlaps each majority of the other.  A unit test checks this
+//!   condition.
+//! - **The leader has its lease, and the follower skips a committed entry.**  A leader without a
+//!   lease logs nothing, so either condition keeps its offers from postponing an election for ever.
+//!   Without both, most seeds of `offer_without_quorum` fail.
+//! - **The node that offers is the leader.**  The check of its lease has just shown that too.
+//! - **The offer is the leader's own, and of its term.**  Only a faulty peer sends another.  A unit
+//!   test checks this condition.
+//! - **The follower waits for its flush.**  openraft accepts the Append only after that flush.  The
+//!   wait only saves an offer that overtakes its entry.
+//!
+//! `offer_after_election` passes even if the follower commits any offer that it gets.  openraft
+//! ignores the commit index of an earlier term once it has an Append of a later leader, or has
+//! noted the flush of its own blank entry.  That also covers an entry that a later leader has
+//! copied to the follower (figure 8 of the Raft paper).
 
 use super::caches::add_mount_with_timeout;
 use super::leadership::with_wrong_address;
@@ -25,7 +61,7 @@ use crate::host::WRITE_MAX;
 use crate::kernel::now;
 use crate::report::counted;
 use crate::scenario::cluster::Cluster;
-use crate::scenario::fault::Fault::{Cut, Delay, Down, Reject, Reset, SlowDisk};
+use crate::scenario::fault::Fault::{Cut, DeadOutgoing, Delay, Down, Reject, Reset, SlowDisk};
 use crate::scenario::fault::Outage::Kill;
 use crate::scenario::fault::{around, between, one_way};
 use crate::scenario::formation::Layout;
@@ -52,6 +88,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     early_commit_on_learner,
     early_commit_during_promotion,
     early_commit_offer_after_election,
+    early_commit_offer_before_election,
     early_commit_offer_without_quorum,
     early_commit_only_at_a_distance,
     early_commit_behind_backlog,
@@ -159,6 +196,30 @@ impl Test {
         self.cluster.finish();
     }
 
+    /// Repeats `attempt` until the proposer has rejected an outdated offer: an election can be too
+    /// slow, or raftd can log an entry of its own.  `attempt` starts a truncation to its `size`.
+    fn repeat_until_outdated(self, attempt: impl Fn(&Test, u64) -> JoinHandle<Reply>) {
+        let cluster = &self.cluster;
+        let other = cluster.node(self.others[0]);
+        for size in 1..=10 {
+            self.truncate(0);
+            let truncating = attempt(&self, size);
+            cluster.heal_all();
+            truncating.join().unwrap().expect("truncate");
+            // The former leader must not wait for the entry that it has offered.
+            let transfer = CtlReq::Transfer(Some(cluster.node(self.leader).state().id));
+            cluster.retry("transfer", || other.command(transfer.clone()));
+            self.expect_size(size);
+            if counted(OUTDATED_OFFER) > 0 {
+                return cluster.finish();
+            }
+            let hosts = cluster.hosts();
+            cluster.inject(Delay(one_way(&hosts, &hosts), ROUND_TRIP / 2));
+            sleep(SETTLE_TIME);
+        }
+        fail!("scenario: no outdated offer");
+    }
+
     /// Stalls the flushes of all nodes but the leader and the proposer.
     fn stall_others(&self) {
         for host in &self.others {
@@ -238,12 +299,9 @@ fn early_commit_during_promotion() {
 
 /// An offer reaches the proposer after a new leader has put an uncommitted entry at its index.
 fn early_commit_offer_after_election() {
-    let test = Test::new(Layout::static_peers(3));
-    let cluster = &test.cluster;
-    let other = test.others[0];
-    // An election can be too slow for the offer.
-    for size in 1..=10 {
-        test.truncate(0);
+    Test::new(Layout::static_peers(3)).repeat_until_outdated(|test, size| {
+        let cluster = &test.cluster;
+        let other = test.others[0];
         cluster.inject(Cut(between(&[test.leader], &[other])));
         cluster.inject(Delay(vec![(test.leader, test.proposer)], ms(1400)));
         let truncating = test.start_truncate(size);
@@ -253,22 +311,38 @@ fn early_commit_offer_after_election() {
         });
         cluster.inject(Cut(one_way(&[test.proposer], &[other])));
         sleep((began + secs(2)).saturating_sub(now()));
-        cluster.heal_all();
-        truncating.join().unwrap().expect("truncate");
-        // The former leader must not wait for the entry that it has offered.
-        let transfer = CtlReq::Transfer(Some(cluster.node(test.leader).state().id));
-        cluster.retry("transfer", || cluster.node(other).command(transfer.clone()));
-        test.expect_size(size);
-        if counted(OUTDATED_OFFER) > 0 {
-            return cluster.finish();
-        }
-        cluster.inject(Delay(
-            one_way(&cluster.hosts(), &cluster.hosts()),
-            ROUND_TRIP / 2,
-        ));
-        sleep(SETTLE_TIME);
-    }
-    fail!("scenario: no outdated offer");
+        truncating
+    });
+}
+
+/// The proposer gets an offer but not its entry, and then becomes the leader.  Its own blank entry
+/// at the offered index reaches no other node, and is replaced with the offered one.
+fn early_commit_offer_before_election() {
+    Test::new(Layout::static_peers(3)).repeat_until_outdated(|test, size| {
+        let cluster = &test.cluster;
+        let log = |host| cluster.node(host).log().expect("log");
+        // The third node misses an entry, so that only the proposer can win the election.
+        let partition = cluster.inject(Reject(between(&[test.leader], &test.others)));
+        test.truncate(size + 1);
+        await_that("commit", || {
+            let log = log(test.leader);
+            log.committed == log.last
+        });
+
+        // Entries and heartbeats are lost, but the offer arrives on a connection of the proposer.
+        cluster.inject(DeadOutgoing(test.leader, test.proposer));
+        let before = log(test.proposer).last;
+        let truncating = test.start_truncate(size);
+        sleep(3 * ROUND_TRIP);
+        cluster.inject(Cut(between(&[test.leader], &[test.proposer])));
+        await_that("blank entry", || log(test.proposer).last > before);
+        cluster.inject(Cut(around(test.proposer)));
+        sleep(OBSERVED_FOR);
+
+        cluster.heal(partition);
+        cluster.retry("commit", || cluster.node(test.leader).commit());
+        truncating
+    });
 }
 
 /// A leader that cannot connect to the only other running voter gives way, although that voter
