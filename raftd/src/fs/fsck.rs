@@ -17,6 +17,7 @@
 //! A directory entry is restored from either of its two records.  A directory whose inode is lost
 //! gets a new one, an inode without a name gets one in lost+found, and any other name whose inode
 //! is lost is removed.  Sessions, locks and delegations are dropped, and all counters recomputed.
+//! Only root can read a file that has lost its name or its owner.
 //!
 //! The caller first removes the snapshots that a loss affects (snapshots.rs).  The remaining
 //! snapshots get a version of each inode that is corrected, as after any change.

@@ -114,7 +114,8 @@ impl Client {
 
     /// Commits `Op::CopyExtents` entries for `bytes`, one at a time so that other writers get
     /// theirs in between.  Each renews the request's deadline.  Starts over if a new snapshot needs
-    /// more copies.
+    /// more copies.  If snapshots keep arriving faster than the data is copied, the truncation or
+    /// hole punch fails with EBUSY and leaves the file unchanged.
     async fn copy_in_steps(
         &self,
         request: &mut MutationRequest,

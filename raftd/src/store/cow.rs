@@ -17,7 +17,8 @@
 //! Such a file system writes changed blocks to a new place, and btrfs frees an old extent only when
 //! none of it is in use.  On btrfs new files are therefore created with the no-copy attribute.
 //! Overwrites still take space after a btrfs or ZFS snapshot and in files that were created without
-//! it, so the cluster also limits them (fs/overwrite.rs).
+//! it, so the cluster also limits them (fs/overwrite.rs).  After a btrfs snapshot, the Raft log
+//! needs another gigabyte.  The attribute also turns off compression.
 
 use super::reserves::Use;
 use crate::env::file::fs::{remove_file, File};

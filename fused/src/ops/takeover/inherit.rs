@@ -189,7 +189,9 @@ impl Ops {
     }
 
     /// Closes the handle that a predecessor has opened for request `opener` on `ino`.  The kernel
-    /// has sent that request again, so it never got the handle and will not release it.
+    /// has sent that request again, so it never got the handle and will not release it.  If the
+    /// caller was killed too, the request may not come again, and the file then counts as open, and
+    /// keeps its space, until the unmount.
     pub fn undo_open(&self, ino: InodeNo, opener: u64) {
         let mut state = lock(&self.state);
         state.names.undo_opendir(ino, opener);

@@ -412,6 +412,7 @@ impl Export<'_> {
                 self.parents.pop();
                 return Ok(());
             }
+            // With -k, only a full export skips an unreadable entry; an increment still fails.
             Step::Unreadable(Failure::Error(text))
                 if self.options.keeps_going && self.source.old.is_none() =>
             {

@@ -30,7 +30,8 @@
 //!
 //! An increment has the added and modified entries whole, every directory above an added, modified
 //! or removed entry, and all names of a file if it has one of them.  An entry whose type has changed
-//! is also listed as removed.
+//! is also listed as removed.  GNU tar and bsdtar keep the extended attributes that an increment
+//! removes from a directory.
 //!
 //! | pax key                          | value                                                  |
 //! | -------------------------------- | ------------------------------------------------------ |
