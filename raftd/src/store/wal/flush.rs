@@ -435,15 +435,18 @@ impl Flusher {
     /// Releases for recycling the segments that had no live entries after the previous group, now
     /// that a durability marker covers it.  Then finds the segments to release next time.
     fn retire(&mut self) {
+        let mut retired = Vec::new();
         while self.can_retire() {
-            if let Some(live) = self.ring.pop_front() {
-                live.segment.retire();
-            }
+            retired.extend(self.ring.pop_front());
         }
         self.find_oldest();
         let count = self.ring.len() as u64;
         let segments = &self.shared.counters.segments;
         segments.store(count, Ordering::Relaxed);
+        // Only now, or the pool could count a released file as live, and remove one too many.
+        for live in retired {
+            live.segment.retire();
+        }
     }
 
     /// Whether the first segment waits only for the next durability marker to be retired.

@@ -319,7 +319,7 @@ impl SegmentPool {
     pub fn take_any(self: &Arc<SegmentPool>) -> io::Result<Spare> {
         // A free file that cannot be recycled is removed, and yields no spare.
         while self.ready() == 0 {
-            self.prepare(false)?;
+            self.prepare(|| false)?;
         }
         self.take(0)
             .ok_or_else(|| io::Error::other("no spare segment"))
@@ -329,13 +329,13 @@ impl SegmentPool {
     /// would take the space of apply.
     pub fn ensure(self: &Arc<SegmentPool>) -> io::Result<()> {
         while self.ready() == 0 {
-            self.prepare_if_space(false)?;
+            self.prepare_if_space(|| false)?;
         }
         Ok(())
     }
 
     /// Like `prepare`, but fails with ENOSPC if a new file would take the space of apply.
-    fn prepare_if_space(self: &Arc<SegmentPool>, shrinks: bool) -> io::Result<()> {
+    fn prepare_if_space(self: &Arc<SegmentPool>, shrinks: impl Fn() -> bool) -> io::Result<()> {
         let can_recycle = !self.spares.lock().free.is_empty();
         if can_recycle || self.has_space_for_new() {
             self.prepare(shrinks)
@@ -352,7 +352,7 @@ impl SegmentPool {
     /// The spare thread: prepares spares, and wakes the flush thread after each attempt.
     pub fn run(self: Arc<SegmentPool>, shared: &WalShared) {
         while self.wait_for_work() {
-            let made = self.prepare_if_space(self.must_shrink(shared));
+            let made = self.prepare_if_space(|| self.must_shrink(shared));
             if self.spares.lock().closed {
                 return;
             }
@@ -425,8 +425,9 @@ impl SegmentPool {
     /// Whether a freed segment file should be removed rather than recycled: queued file changes
     /// need its space, and the log can continue without it.
     fn must_shrink(&self, shared: &WalShared) -> bool {
-        let ready = self.ready();
+        // In this order, a spare that the log takes meanwhile is not counted twice.
         let live = shared.counters.segments.load(Ordering::Relaxed) as usize;
+        let ready = self.ready();
         let can_continue = ready >= KEPT && ready + live >= FILES_MIN;
         // An overwrite adds nothing to the backlog, so only its claim shows that it lacks space.
         let is_overdrawn = || self.account.is_overdrawn(|| Disk::of(&self.files.dir));
@@ -473,7 +474,7 @@ impl SegmentPool {
 
     /// Recycles a free file, removes one if there are enough spares or the log `shrinks`, or creates
     /// a new segment.
-    fn prepare(self: &Arc<SegmentPool>, shrinks: bool) -> io::Result<()> {
+    fn prepare(self: &Arc<SegmentPool>, shrinks: impl Fn() -> bool) -> io::Result<()> {
         let _changing = self.changing.lock();
         let mut spares = self.spares.lock();
         let id = SegmentId(spares.next);
@@ -487,7 +488,7 @@ impl SegmentPool {
             self.files.evict(old);
         }
         let made = match free {
-            Some(old) if many || shrinks => return self.remove(old),
+            Some(old) if many || shrinks() => return self.remove(old),
             Some(old) => match self.recycle(old, id)? {
                 Some(segment) => segment,
                 None => return Ok(()),

@@ -65,7 +65,7 @@ fn a_disk_with_free_space_keeps_the_segments_of_a_burst() {
     let burst: Vec<_> = (0..20).map(|_| pool.take_any().unwrap()).collect();
     for spare in burst {
         pool.release(spare.segment.id());
-        pool.prepare(false).unwrap();
+        pool.prepare(|| false).unwrap();
     }
     let wanted = if pool.has_plenty() {
         SPARES
