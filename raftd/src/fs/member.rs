@@ -229,7 +229,6 @@ impl Execution<'_, '_> {
     /// Ends the sessions of a removed member and drops its space limits.  Its data directory, with
     /// the ID `store`, is recorded as replaced, so that peers refuse it from now on.
     fn retire_member(&mut self, node: NodeId, store: u64) -> MetaResult<()> {
-        // `false` leaves the release of its unlinked files to the background pass.
         self.end_sessions(node, OrphanRelease::InBackground)?;
         overwrite::set(self.tx, node, None)?;
         file_limit::set(self.tx, node, None)?;

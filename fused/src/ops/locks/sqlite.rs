@@ -71,8 +71,9 @@ pub(super) fn guard_end(kind: LockKind) -> LockRange {
 }
 
 /// Translates a lock on `range` of an SQLite index, which the mount grants itself, to the range
-/// under which the table of owners records it.  That table stores no kinds, so byte N is at offset
-/// N in `LOCAL`, and for an exclusive lock also 128 bytes later.
+/// under which the table of owners records it.  That table stores no kinds, so `LOCAL` has two
+/// copies of the bytes up to the end of `TRANSACTION`, and `kind` selects one.  Every lock is
+/// recorded in the first copy, and an exclusive lock in the second too.
 pub(super) fn recorded_range(range: LockRange, kind: LockKind) -> LockRange {
     let base = LOCAL.start + u64::from(kind == Exclusive) * (TRANSACTION.end + 1);
     LockRange::new(base + range.start, base + range.end.min(TRANSACTION.end))
