@@ -17,6 +17,8 @@
 //! dfsd(8) executes it and passes it its sockets.  It runs as _dfsd, chrooted to the data
 //! directory; it never mounts, and never opens a file outside.  dfsctl(8) executes it for an
 //! offline export.
+//!
+//! A crash of raftd that is unexplained or repeats should be reported as a bug.
 
 #![forbid(unsafe_code)]
 
