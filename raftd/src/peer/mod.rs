@@ -167,7 +167,7 @@ pub struct PeerView {
     pub last_index: u64,
     /// The highest applied index that the peer has reported.
     pub applied: u64,
-    /// The index of the checkpoint that the peer is receiving; Some(0) while that is unknown.
+    /// The index of the checkpoint that the peer is receiving; see `Peers::resync_index`.
     pub resync: Option<u64>,
     pub is_witness: bool,
 }
@@ -358,10 +358,15 @@ impl Peers {
         self.update(id, |peer| peer.resync = Some(0));
     }
 
-    /// During a resync of this node: the checkpoint's log index, or 0 if not known yet.
+    /// During a resync of this node: the checkpoint's log index, or 0 if not known yet.  u64::MAX
+    /// until the node has rejoined: it needs no log yet, and a log that is full cannot admit it.
     pub fn resync_index(&self) -> Option<u64> {
-        let is_resyncing = self.me.store.is_resyncing();
-        is_resyncing.then(|| self.resync_index.load(Ordering::Relaxed))
+        let store = &self.me.store;
+        let index = match store.rejoin_id() {
+            Some(_) => u64::MAX,
+            None => self.resync_index.load(Ordering::Relaxed),
+        };
+        store.is_resyncing().then_some(index)
     }
 
     /// Sets the index of the incoming checkpoint, after which peers retain the log; 0 retains all.

@@ -274,7 +274,8 @@ impl Retention {
             .nodes()
             .filter_map(|(id, _)| consensus.peers.view(*id));
         let live = Vec::from_iter(views.filter(|view| view.up));
-        let has_resync = live.iter().any(|view| view.resync.is_some());
+        let mut resyncs = live.iter().filter_map(|view| view.resync);
+        let has_resync = resyncs.any(|needed_after| needed_after < checkpoint);
         if has_resync && self.has_ended {
             self.since = None;
             self.has_ended = false;

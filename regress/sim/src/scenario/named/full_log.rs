@@ -19,12 +19,12 @@ use super::Scenario;
 use crate::digests;
 use crate::host::WRITE_MAX;
 use crate::intercept::Space;
-use crate::kernel::disk::{self, FileSet};
+use crate::kernel::disk::{self, Area, FileSet};
 use crate::kernel::inodes::block_sync;
 use crate::kernel::now;
 use crate::random::range;
 use crate::scenario::cluster::{Cluster, CONVERGENCE_BOUND};
-use crate::scenario::fault::Fault::{Down, SlowFiles};
+use crate::scenario::fault::Fault::{Down, FlipBit, SlowFiles};
 use crate::scenario::fault::Outage::{Kill, Stop};
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
@@ -39,6 +39,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     full_log_for_dead_peer,
     full_log_for_stuck_peer,
     full_log_without_quorum,
+    full_log_for_rejoining_peer,
     full_log_on_witness,
     log_ahead_of_apply,
     log_ahead_of_blocked_sync,
@@ -93,6 +94,26 @@ fn full_log_without_quorum() {
         }
         cluster.heal(down);
         writer.join().unwrap();
+    });
+    cluster.finish();
+}
+
+/// The pause is as brief if the peer returns without its log.  It cannot begin its resync before the
+/// cluster has committed its new ID.
+fn full_log_for_rejoining_peer() {
+    let cluster = without_log_limit(Layout::tokens(3));
+    let file = TestFile::create(&cluster, "file");
+    overwrite(&cluster, &file, WRITE_MAX as u64, PAUSE_MAX);
+    for _ in 0..100 {
+        cluster.inject(FlipBit(3, Area::Log));
+    }
+    let down = cluster.inject(Down(3, Kill));
+    scope(|threads| {
+        threads.spawn(|| overwrite(&cluster, &file, disk::size(1).bytes, PAUSE_MAX));
+        await_that("full log", || {
+            (1..=2).any(|host| cluster.node(host).has_full_log())
+        });
+        cluster.heal(down);
     });
     cluster.finish();
 }
