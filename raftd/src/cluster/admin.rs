@@ -22,7 +22,9 @@ use super::membership::{
     is_voter, member_table, rejoins_as, wait_until, TIMEOUT,
 };
 use super::recover::EXPELLED;
+use crate::env::clock::timeout;
 use crate::fs::op::Op;
+use crate::peer::PING_INTERVAL;
 use crate::raft::Consensus;
 use crate::session::delegation::Delegations;
 use common::ctl::MemberRole::{Learner, Leaving, Removed, Voter, Witness};
@@ -66,7 +68,7 @@ pub async fn leave(consensus: &Consensus, delegations: &Delegations) -> Result<(
     }
     sync(consensus).await?;
     find_member(consensus, node)?;
-    check_remaining(consensus, node)?;
+    check_remaining(consensus, node).await?;
     // Commit the operations that were acknowledged early: after the removal they would be lost.
     delegations.stop().await;
     let role = Leaving;
@@ -84,7 +86,7 @@ fn is_needed_for_quorum(consensus: &Consensus) -> bool {
 }
 
 /// Fails unless the cluster can continue when node `without` no longer votes.
-fn check_remaining(consensus: &Consensus, without: NodeId) -> Result<(), String> {
+async fn check_remaining(consensus: &Consensus, without: NodeId) -> Result<(), String> {
     let members = consensus.metrics().membership_config;
     let is_witness = |id| find_member(consensus, id).is_ok_and(|member| member.role == Witness);
     if members
@@ -93,7 +95,9 @@ fn check_remaining(consensus: &Consensus, without: NodeId) -> Result<(), String>
     {
         return Err("no other voter stores file data: promote or add one first".into());
     }
-    if !can_spare(consensus, without) {
+    // A voter that has just returned counts only from its first pong, which follows a reconnect.
+    let is_spared = wait_until(|| can_spare(consensus, without));
+    if timeout(3 * PING_INTERVAL, is_spared).await != Ok(Ok(())) {
         let cause = "the other voters would have no majority, or no file data: \
                      start them and wait for any resync; remove those that are lost";
         return Err(cause.into());
@@ -132,7 +136,7 @@ pub(super) async fn check_down(consensus: &Consensus, node: NodeId) -> Result<()
 
 /// Removes a `node` that has passed `check_down`, and waits until that is in effect.
 pub(super) async fn remove_down(consensus: &Consensus, node: NodeId) -> Result<(), String> {
-    check_remaining(consensus, node)?;
+    check_remaining(consensus, node).await?;
     let member = find_member(consensus, node)?;
     let role = Leaving;
     for (next, other) in member_table(consensus) {
@@ -157,7 +161,7 @@ pub async fn set_voter(consensus: &Consensus, node: NodeId, votes: bool) -> Resu
         (Leaving | Removed, _) => return Err("the node is leaving the cluster".into()),
     };
     if !votes {
-        check_remaining(consensus, node)?;
+        check_remaining(consensus, node).await?;
     } else if member.role == Learner && !has_voter_slot(consensus) {
         return Err("cluster: has seven voters already: demote one first".into());
     }
