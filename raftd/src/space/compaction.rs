@@ -284,7 +284,10 @@ impl Retention {
         let lacks_space = is_stalled || store.log().stats().no_space && !has_limit && !has_resync;
         // A witness cannot serve a resync, so it keeps what no live data node has applied.
         // With a full disk it stalls for `RETENTION_GRACE`, and until such a node is up.
-        let data_nodes = live.iter().filter(|view| !view.is_witness);
+        // A node in a resync may have lost what it had applied.
+        let data_nodes = live
+            .iter()
+            .filter(|view| !view.is_witness && view.resync.is_none());
         let forced = if store.is_witness() {
             checkpoint.min(data_nodes.map(|view| view.applied).max().unwrap_or(0))
         } else {

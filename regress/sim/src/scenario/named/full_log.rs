@@ -41,6 +41,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     full_log_without_quorum,
     full_log_for_rejoining_peer,
     full_log_on_witness,
+    full_log_on_witness_beside_rejoining_peer,
     log_ahead_of_apply,
     log_ahead_of_blocked_sync,
     crash_with_full_log,
@@ -129,6 +130,34 @@ fn full_log_on_witness() {
     }
     cluster.inject(Down(2, Kill));
     overwrite(&cluster, &file, bytes, secs(60) + 2 * PAUSE_MAX);
+    cluster.finish();
+}
+
+/// A witness keeps its full log if the only data node that has applied it has since lost its own.
+fn full_log_on_witness_beside_rejoining_peer() {
+    let cluster = without_log_limit(Layout::tokens(2).with(Witness));
+    // With a configured limit, the witness would purge only once its log stalls.
+    cluster.node(3).host.edit_conf(|conf| conf.log_limit = 0);
+    cluster.heal(cluster.inject(Down(3, Stop)));
+    cluster.expect_members();
+    let file = TestFile::create(&cluster, "file");
+    make_smallest(3);
+    cluster.inject(Down(2, Kill));
+    await_that("lack of spares", || {
+        overwrite(&cluster, &file, WRITE_MAX as u64 / 2, PAUSE_MAX);
+        digests::store(3).log().stats().no_space
+    });
+    // A ping tells the witness what host 1 has applied.
+    sleep(secs(3));
+    for _ in 0..100 {
+        cluster.inject(FlipBit(1, Area::Log));
+    }
+    cluster.heal(cluster.inject(Down(1, Kill)));
+    let first = digests::store(3).log().first_index();
+    sleep(secs(90));
+    if digests::store(3).log().first_index() > first {
+        fail!("space: the witness has purged entries that no data node has");
+    }
     cluster.finish();
 }
 
