@@ -37,7 +37,7 @@
 //!   voter, so a majority of either overlaps each majority of the other.  A unit test checks this
 //!   condition.
 //! - **The leader has its lease, and the follower skips a committed entry.**  A leader without a
-//!   lease logs nothing, so either condition keeps its offers from postponing an election for ever.
+//!   lease logs nothing, so either condition keeps its offers from postponing elections endlessly.
 //!   Without both, most seeds of `offer_without_quorum` fail.
 //! - **The node that offers is the leader.**  The check of its lease has just shown that too.
 //! - **The offer is the leader's own, and of its term.**  Only a faulty peer sends another.  A unit
