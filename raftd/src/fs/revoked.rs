@@ -18,6 +18,7 @@
 //! revoked delegation blocks no other node, but stays on record, and loses each inode that
 //! another session changes.  When the node returns, an operation is applied if all its inodes
 //! are still in the record: it then has the predicted result, and overwrites nothing newer.
+//! Such an operation can exceed a quota.
 //!
 //! The record ends when its session returns the delegation, loses its locks, or ends.
 
