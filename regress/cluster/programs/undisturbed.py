@@ -14,22 +14,28 @@
 
 """undisturbed.py: a change on another node leaves the mounts and working
 directories inside the tree alone.  They follow a renamed directory, and a new
-owner can use the file as soon as the change has arrived."""
+owner can use the file as soon as the change has arrived.  An open directory also
+follows a move during which the lookup process or raftd was stopped."""
 
 # setup: [ "$(uname -s)" = Linux ] || skip "needs mount namespaces"
 # cluster_up 3
 # time limit: 200
 
+import contextlib
 import fcntl
 import os
+import signal
 import subprocess
 import threading
+from pathlib import Path
 
+from files import does
 from nodes import (
     RENAME_EXCHANGE,
     A,
     B,
     check,
+    eventually,
     libc,
     mkfile,
     nobody,
@@ -38,10 +44,84 @@ from nodes import (
     same,
     there,
 )
+from restarts import pids
 
 CLONE_NEWNS = 0x20000
 A = os.path.realpath(A)
 os.chmod(A, 0o755)
+
+
+@contextlib.contextmanager
+def stopped(pid):
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        threads = Path(f"/proc/{pid}/task")
+        eventually(lambda: all(") T " in stat.read_text() for stat in threads.glob("*/stat")))
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+def lookup_process():
+    [parent] = pids(1, "parent")
+    children = Path(f"/proc/{parent}/task/{parent}/children").read_text().split()
+    [pid] = (pid for pid in children if Path(f"/proc/{pid}/comm").read_text() == "lookup\n")
+    return int(pid)
+
+
+def open_new_directory(name):
+    os.makedirs(f"{A}/from/{name}")
+    os.makedirs(f"{A}/to", exist_ok=True)
+    return os.open(f"{A}/from/{name}", os.O_RDONLY)
+
+
+def kernel_path(fd):
+    """The path that getcwd(3) would return.  It needs no request to fused."""
+    return os.readlink(f"/proc/self/fd/{fd}")
+
+
+def await_failed_attempt(fd):
+    """fused drops the old name when its first attempt to follow has ended."""
+    eventually(lambda: kernel_path(fd).endswith(" (deleted)"), "the old name stays")
+
+
+def await_move(fd, name):
+    """Does not look up the new name, which would itself make the kernel follow."""
+    eventually(lambda: kernel_path(fd) == f"{A}/to/{name}", "not followed", name)
+    same(os.stat("..", dir_fd=fd).st_ino, os.stat(f"{A}/to").st_ino, name)
+    os.close(fd)
+
+
+def follows_after_stopped_lookup_process():
+    """The lookup for the first move gets no answer in time, and that for the second is not sent."""
+    fds = {name: open_new_directory(name) for name in ("first", "second")}
+    with stopped(lookup_process()):
+        for name, fd in fds.items():
+            os.rename(f"{B}/from/{name}", f"{B}/to/{name}")
+            await_failed_attempt(fd)
+    for name, fd in fds.items():
+        await_move(fd, name)
+
+
+def follows_after_stopped_raftd():
+    """fused learns of the move, but gets no answer when it asks for the new path."""
+    fd = open_new_directory("third")
+    [fused], [raftd] = pids(1, "fused"), pids(1, "raftd")
+    with contextlib.ExitStack() as until_failure:
+        with stopped(fused):
+            os.rename(f"{B}/from/third", f"{B}/to/third")
+            # Once node 1 has applied a later change, its raftd has reported the move.
+            os.mkdir(f"{B}/to/third/later")
+            does(1, "ls", "/to/third/later")
+            until_failure.enter_context(stopped(raftd))
+        await_failed_attempt(fd)
+    await_move(fd, "third")
+
+
+# These come before LOCK is opened: a child process that closed it would wait for a stopped fused.
+follows_after_stopped_lookup_process()
+follows_after_stopped_raftd()
+
 put(f"{A}/lock", b"")
 LOCK = os.open(f"{A}/lock", os.O_RDWR)
 

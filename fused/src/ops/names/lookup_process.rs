@@ -42,7 +42,7 @@ pub struct LookupProcess {
 
 impl LookupProcess {
     /// Whether the lookup process can be given a path now: it exists, and is not stuck in an
-    /// earlier lookup.
+    /// earlier lookup.  Only the notifier of names may ask, because this can take an answer.
     pub fn takes_path(&self) -> bool {
         self.connection.as_ref().is_some_and(|it| it.is_idle())
     }

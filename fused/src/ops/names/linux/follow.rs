@@ -25,8 +25,12 @@
 //!
 //! A failed lookup of a moved directory's old name detaches the mounts below it (d_invalidate).
 //!
-//! Following a move can fail under overload, or if programs use both paths.  It does not protect
-//! mounts that are on a `strict` mount or a bind mount, or that exist only in another namespace.
+//! An attempt that the kernel refuses, or that raftd or the lookup process does not answer in time,
+//! is repeated for as long as the kernel has the directory.  The old name is dropped meanwhile, so
+//! until then getcwd(3) fails there and ".." leads to the old parent.
+//!
+//! Mounts can therefore be detached under overload, and also if programs use both paths.  Following
+//! does not protect those on a `strict` mount or a bind mount, or only in another namespace.
 //!
 //! While a file stays cached after a remote change of owner, a change of its attributes can fail
 //! with EPERM through an idmapped mount.  So can a change that needs a capability, if the caller is
@@ -35,7 +39,7 @@
 use super::dentry_table::Name;
 use crate::ops::{Ops, Ticket};
 use crate::util::lock;
-use common::fs::{Cred, InodeNo};
+use common::fs::{Cred, FsError, InodeNo};
 use common::lookup::STALE;
 use common::msg::{FsOp, FsRep};
 use std::io::{BufRead, BufReader, Seek};
@@ -44,13 +48,21 @@ use std::time::{Duration, Instant};
 
 /// How long one step may block the notifier.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
-/// The limit on the steps for one directory.  Each stale name on its new path takes one.
+/// The limit on the steps of one attempt.  Each stale name on its new path takes one.
 const STEPS_MAX: usize = 8;
-/// The pause after a move that the kernel has refused.  The notifier does other work meanwhile.
+/// The pause after a move that the kernel has refused, because a local program holds a lock.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// The pause after a step without an answer, which may be the start of a long outage.
+const OUTAGE_DELAY: Duration = Duration::from_secs(1);
 
-/// The kernel has refused to move a dentry, because a local program holds a lock.
-struct Locked;
+/// An attempt to move a dentry must be repeated after this pause.  The notifier does other work
+/// meanwhile.
+struct RetryAfter(Duration);
+
+/// Whether `error` says only that raftd cannot answer at present.
+fn is_unanswered(error: &FsError) -> bool {
+    matches!(error, FsError::TimedOut | FsError::NoQuorum | FsError::Io)
+}
 
 /// Runs the asynchronous operation `start` with a deadline of `STEP_TIMEOUT`, and blocks until it
 /// sends a value.  None if it drops the sender instead.
@@ -82,7 +94,7 @@ enum Walked {
 impl Ops {
     /// Brings the kernel's `name` up to date.  The directories that have `lost` it are moved.  Then
     /// it is dropped if it is stale, and otherwise only expires, which keeps the mounts below it.
-    /// Returns true if the name stays cached, because the kernel has refused to move a directory.
+    /// Returns true if the name stays cached, because a directory has yet to be moved.
     pub fn update_dentry(
         &self,
         parent: InodeNo,
@@ -94,20 +106,25 @@ impl Ops {
         let cached = || lock(&self.state).names.dentries.get(parent, name);
         let stale = cached().filter(|dentry| dentry.is_stale && !lost.contains(&dentry.ino));
         lost.extend(stale.map(|dentry| dentry.ino));
-        lost.retain(|ino| self.follow_rename(*ino, &drop_name).is_err());
-        for ino in &lost {
-            self.follow_later(*ino, parent, name);
+        let mut is_unfinished = false;
+        for ino in lost {
+            if let Err(retry) = self.follow_rename(ino, &drop_name) {
+                self.follow_later(ino, (parent, name.into()), retry);
+                is_unfinished = true;
+            }
         }
         // Either way the kernel first waits for running readers of the directory, so no stale
         // entry is added to its cache afterwards.
         if !self.take_stale_name(parent, name) {
             expire_name(parent, name);
-            return !lost.is_empty();
+            return is_unfinished;
         }
         drop_name(parent, name);
         // A lookup may have replaced the stale dentry before that, and getcwd(3) needs the new one.
         if let Some(dentry) = cached().filter(|d| lock(&self.state).inodes.is_dir(d.ino)) {
-            self.look_up_cached(dentry.ino);
+            if let Err(retry) = self.look_up_cached(dentry.ino) {
+                self.follow_later(dentry.ino, (parent, name.into()), retry);
+            }
         }
         false
     }
@@ -118,10 +135,11 @@ impl Ops {
         &self,
         ino: InodeNo,
         drop_name: impl Fn(InodeNo, &[u8]),
-    ) -> Result<(), Locked> {
+    ) -> Result<(), RetryAfter> {
+        let mut failed = Vec::new();
         for _ in 0..STEPS_MAX {
-            let Some(path) = self.current_path(ino) else {
-                break;
+            let Some(path) = self.current_path(ino)? else {
+                return Ok(());
             };
             self.stop_lookups(ino);
             if let Walked::Stale { dir, name, ino } = self.walk_cached(&path) {
@@ -131,10 +149,15 @@ impl Ops {
             // Even if the table has the path: the lookup that recorded it may have failed.
             self.look_up(&path)?;
             if matches!(self.walk_cached(&path), Walked::To(found) if found == ino) {
-                break;
+                return Ok(());
             }
+            failed.push(path);
         }
-        Ok(())
+        // If every step has failed on the same path, the lookup process cannot reach it.
+        if failed.len() == STEPS_MAX && failed.iter().all(|path| Some(path) == failed.first()) {
+            return Ok(());
+        }
+        Err(RetryAfter(RETRY_DELAY))
     }
 
     /// Finds a mount at or below the directory `ino`, in the mount namespace of dfsd.
@@ -159,24 +182,35 @@ impl Ops {
     /// the move would detach the mounts, and fused cannot tell it from a new one, which must fail.
     fn stop_lookups(&self, ino: InodeNo) {
         if self.find_mount(ino).is_some() {
-            self.look_up_cached(ino);
+            let _ = self.look_up_cached(ino);
             std::thread::sleep(RETRY_DELAY);
         }
     }
 
-    /// Queues the invalidation of `name`, which `ino` has lost, again after `RETRY_DELAY`.
-    fn follow_later(&self, ino: InodeNo, parent: InodeNo, name: &[u8]) {
+    /// Has the notifier follow `ino` again, as part of another invalidation of `name`.
+    fn follow_later(&self, ino: InodeNo, name: Name, RetryAfter(delay): RetryAfter) {
         let mut state = lock(&self.state);
-        if !state.names.lookup_process.retries.insert(ino) {
-            return;
+        if state.names.lookup_process.retries.insert(ino) {
+            let ticket = Ticket::until(Instant::now() + delay);
+            self.defer_reply(&mut state, ticket, move |ops, _| ops.queue_retry(ino, name));
         }
-        let ticket = Ticket::until(Instant::now() + RETRY_DELAY);
-        let name = name.to_vec();
-        self.defer_reply(&mut state, ticket, move |ops, _| {
+    }
+
+    /// Queues the invalidation for `follow_later` once raftd answers.  Otherwise each retry during
+    /// an outage would block the notifier for `STEP_TIMEOUT`.
+    fn queue_retry(&self, ino: InodeNo, name: Name) {
+        let op = FsOp::DirPath { ino };
+        self.request(Cred::default(), op, move |ops, response| {
             let mut state = lock(&ops.state);
             state.names.lookup_process.retries.remove(&ino);
-            if state.inodes.is_known(ino) {
-                ops.invalidations.push_entry(parent, &name, Some(ino));
+            if !state.inodes.is_known(ino) {
+                return;
+            }
+            drop(state);
+            if response.result.as_ref().is_err_and(is_unanswered) {
+                ops.follow_later(ino, name, RetryAfter(OUTAGE_DELAY));
+            } else {
+                ops.invalidations.push_entry(name.0, &name.1, Some(ino));
             }
         });
     }
@@ -189,9 +223,9 @@ impl Ops {
         name: Name,
         ino: InodeNo,
         drop_name: impl Fn(InodeNo, &[u8]),
-    ) -> Result<(), Locked> {
+    ) -> Result<(), RetryAfter> {
         let (parent, name) = name;
-        match self.current_path(ino) {
+        match self.current_path(ino)? {
             Some(path) if path == join(dir, &name) => {
                 lock(&self.state)
                     .names
@@ -238,30 +272,37 @@ impl Ops {
     }
 
     /// Asks raftd for the path of `ino`, if it is a directory that the kernel can be made to follow.
-    fn current_path(&self, ino: InodeNo) -> Option<Vec<u8>> {
+    fn current_path(&self, ino: InodeNo) -> Result<Option<Vec<u8>>, RetryAfter> {
         let state = lock(&self.state);
-        let is_dir = state.inodes.is_dir(ino);
-        if !is_dir || state.inodes.is_orphan(ino) || !state.names.lookup_process.takes_path() {
-            return None;
+        let process = &state.names.lookup_process;
+        if !state.inodes.is_dir(ino) || state.inodes.is_orphan(ino) || process.connection.is_none()
+        {
+            return Ok(None);
+        }
+        if !process.takes_path() {
+            return Err(RetryAfter(OUTAGE_DELAY));
         }
         drop(state);
-        wait_for(|ticket, sender| {
+        let result = wait_for(|ticket, sender| {
             let op = FsOp::DirPath { ino };
             self.request_until(ticket.deadline, Cred::default(), op, move |_, response| {
-                if let Ok(FsRep::Target(path)) = response.result {
-                    let _ = sender.send(path);
-                }
+                let _ = sender.send(response.result);
             });
-        })
+        });
+        match result.unwrap_or(Err(FsError::TimedOut)) {
+            Ok(FsRep::Target(path)) => Ok(Some(path)),
+            Err(e) if is_unanswered(&e) => Err(RetryAfter(OUTAGE_DELAY)),
+            _ => Ok(None),
+        }
     }
 
     /// Has the lookup process look up `path`, which makes the kernel move a renamed directory
-    /// there.  Fails only if the kernel has refused that move; a missing process or answer is no
-    /// error.
-    fn look_up(&self, path: &[u8]) -> Result<(), Locked> {
+    /// there.  Fails if the kernel has refused that move, or if the process has not answered.
+    fn look_up(&self, path: &[u8]) -> Result<(), RetryAfter> {
         let connection = lock(&self.state).names.lookup_process.connection.clone();
-        match connection.and_then(|it| it.ask(path, STEP_TIMEOUT)) {
-            Some(STALE) => Err(Locked),
+        match connection.map(|it| it.ask(path, STEP_TIMEOUT)) {
+            Some(Some(STALE)) => Err(RetryAfter(RETRY_DELAY)),
+            Some(None) => Err(RetryAfter(OUTAGE_DELAY)),
             _ => Ok(()),
         }
     }
@@ -281,14 +322,16 @@ impl Ops {
             names.iter().for_each(|(dir, name)| expire_name(*dir, name));
         }
         if needs_stat {
-            self.look_up_cached(ino);
+            // Not repeated: after `chown -R` the retries would cover every cached directory.
+            let _ = self.look_up_cached(ino);
         }
     }
 
     /// Has the lookup process look `ino` up by the path at which the kernel has last found it.
-    /// This is only an attempt: an unknown path or a failure is ignored.
-    fn look_up_cached(&self, ino: InodeNo) {
-        let _ = self.cached_path(b".", ino).map(|path| self.look_up(&path));
+    /// An unknown path is ignored.
+    fn look_up_cached(&self, ino: InodeNo) -> Result<(), RetryAfter> {
+        let path = self.cached_path(b".", ino);
+        path.map_or(Ok(()), |path| self.look_up(&path))
     }
 
     fn cached_path(&self, root: &[u8], ino: InodeNo) -> Option<Vec<u8>> {
