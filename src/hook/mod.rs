@@ -50,7 +50,7 @@ pub const EXIT_LIMIT: Duration = Duration::from_secs(15);
 /// Why the process exits.
 #[derive(Clone, Copy, PartialEq)]
 enum End {
-    /// A reload has changed or removed the hook.
+    /// A reload has changed or removed the hook.  The old command does not run again.
     Retired,
     /// raftd has exited or is about to.
     Stopped,

@@ -28,7 +28,8 @@
 //! (mount/absence.rs).  So does any mutation by the session, which may create an open file.
 //!
 //! A `dirty` mount opens files without that wait.  Its session is therefore exempt: it has a record
-//! without inodes (`Op::AlwaysPresent`), which only its own stop replaces.
+//! without inodes (`Op::AlwaysPresent`), which only its own stop replaces.  So while such a node has
+//! failed or stalls, removing even a newly created file frees no space.
 //!
 //! Unlike an evicted session, an absent one keeps its open files, and its node's capacity counts.
 

@@ -16,6 +16,9 @@
 //!
 //! Before Linux 6.6, fuse_file_mmap refuses a shared mapping of a direct I/O handle with ENODEV.
 //! In Linux 7.3, fuse_direct_IO does not advance the position of such a handle for io_uring.
+//!
+//! On OpenBSD, a file that is already open on the mount in the same access mode shares its handle,
+//! so opening it again needs no quorum.
 
 use super::open_cache::OpenedFile;
 use crate::ops::errno::errno;
