@@ -335,7 +335,8 @@ const LEVELS: [u16; 2] = [SINCE, *VERSIONS.end()];
 
 /// Simulates a leader that applies `log` late and keeps granting read leases, and a follower that
 /// applies each entry at once.  The leases are for the node with session `reader`, which checks its
-/// own self-contained operations.  Returns the number granted while entries were in flight.
+/// own self-contained operations, renames and links.  Returns the number granted while entries were
+/// in flight.
 fn lead(log: &[Entry], seed: u64, reader: SessionId, level: u16) -> usize {
     let [mut leader, mut follower] = [(); 2].map(|()| Node {
         session: SessionId(0),
@@ -365,7 +366,7 @@ fn lead(log: &[Entry], seed: u64, reader: SessionId, level: u16) -> usize {
         } else {
             InodeSet::touched_directly
         };
-        let mut touched = footprint(&follower.t.meta.read(), &entry.cmd.op).unwrap();
+        let touched = footprint(&follower.t.meta.read(), &entry.cmd.op).unwrap();
         let new = superblock::load(&follower.t.meta.read()).unwrap().next_ino;
         let is_predicted = |ino: &InodeNo| {
             let scope = InodeSet::of([*ino]);
@@ -374,7 +375,6 @@ fn lead(log: &[Entry], seed: u64, reader: SessionId, level: u16) -> usize {
         let is_checked = by_reader && op.is_checked_by_proposer() && !touched.is_all();
         if is_checked {
             assert!(touched.inodes().all(|ino| is_predicted(&ino)));
-            touched.subtract(&InodeSet::of(op.edit().dirs()));
         }
         let modified = InodeSet::modified(&follower.t.meta.read(), &op).unwrap();
         let candidates = modified.inodes().chain([new]);
@@ -389,12 +389,12 @@ fn lead(log: &[Entry], seed: u64, reader: SessionId, level: u16) -> usize {
             let mut all = changed.chain(op.edit().created().map(|_| new));
             assert!(all.all(|ino| predicted.contains(&ino)), "{op:?}");
         }
-        let touched = if is_done && !is_own {
+        let touched = if is_done && !is_own && !is_checked {
             touched
         } else {
             InodeSet::default()
         };
-        assert!(is_checked || leases.iter().all(|except| except.covers(&touched)));
+        assert!(leases.iter().all(|except| except.covers(&touched)));
         unapplied.push_back(touched);
         while unapplied.len() as u64 > dice.below(20) {
             let Entry { cmd, answered } = &log[leader.applied];
@@ -447,6 +447,34 @@ fn nothing_changes_under_the_lease_of_a_writer() {
         node.send(&mut log);
     }
     assert!(lead(&log, 8, nodes[0].session, level) > log.len() / 4);
+}
+
+/// The reader renames a file twice before the leader has applied either rename.  Another node's
+/// unlink of the last name must narrow a lease that covers the file, even if the write set has had
+/// all inodes meanwhile.
+#[test]
+fn a_renamed_file_is_remembered_while_all_inodes_are_excluded() {
+    let mut t = Tree::new();
+    let file = t.make(create(ROOT, "a"));
+    let [first, second] = [("a", "b"), ("b", "c")].map(|(from, to)| rename(ROOT, from, ROOT, to));
+    let start = Instant::now();
+    let at = |seconds| start + Duration::from_secs(seconds);
+    let mut busy = WriteSet::new(None);
+    let grant = |busy: &mut WriteSet, t: &Tree, logged, applied, now| {
+        busy.inodes(&t.meta.read(), LogProgress { logged, applied }, now)
+    };
+    grant(&mut busy, &t, 0, 0, at(0));
+    busy.note_proposed(&t.meta, &[&first], true, at(0));
+    assert!(!grant(&mut busy, &t, 1, 0, at(1)).contains(file));
+    busy.note_proposed(&t.meta, &[&second], true, at(1));
+    busy.note_unpredictable(at(1));
+    let changes = t.effects(first).changes;
+    busy.note_applied(&t.meta, &changes);
+    // The period of the first rename is dropped, and that of the second is closed.
+    grant(&mut busy, &t, 2, 1, at(2));
+    grant(&mut busy, &t, 2, 1, at(2));
+    let changed = busy.note_proposed(&t.meta, &[&unlink(ROOT, "c")], false, at(2));
+    assert!(changed.contains(file));
 }
 
 /// Read leases also cover a file that is renamed so often that the leader's state never has its

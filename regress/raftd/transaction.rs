@@ -330,7 +330,7 @@ fn the_cache_scope_has_each_directory_that_loses_a_name() {
             let (ahead, own) = both.split_at(if is_joined { 0 } else { before.len() });
             let ahead = steps(ahead);
             let own = steps(own);
-            let moved = Proposed::new(&[&ahead]).components.moved;
+            let moved = Proposed::new(&[&ahead]).moved;
             let mut proposed = Proposed::new(&[&own]);
             proposed.resolve(&t.meta.read(), |name| moved.contains(name));
             let scope = proposed.scope.names;

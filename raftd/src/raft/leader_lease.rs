@@ -64,6 +64,8 @@ pub struct Leases {
     transfer_term: AtomicU64,
     /// Held for the duration of a leadership transfer.
     pub(super) transferring: tokio::sync::Mutex<()>,
+    /// Held from the last check of a batch against the read leases until openraft has that batch.
+    pub(super) submitting: tokio::sync::Mutex<()>,
     /// The last result of `check_quorum`: a quorum is out of reach.
     in_minority: AtomicBool,
     /// Set by `check_quorum`: for LATE_MAX, no quorum has answered in time to renew the lease.
@@ -89,6 +91,7 @@ impl Leases {
             acked_index: AtomicU64::new(0),
             transfer_term: AtomicU64::new(0),
             transferring: tokio::sync::Mutex::default(),
+            submitting: tokio::sync::Mutex::default(),
             in_minority: AtomicBool::new(false),
             is_quorum_late: AtomicBool::new(false),
             late_since: Mutex::new(Instant::now()),
@@ -103,8 +106,8 @@ impl Leases {
         })
     }
 
-    /// On the leader: returns when no read lease covers what `ops` of node `from` may change.  The
-    /// caller must log them without a further wait.  Without `from`, no node's lease is exempt.
+    /// On the leader: returns when no read lease covers what `ops` of node `from` may change.
+    /// Without `from`, no node's lease is exempt.
     pub async fn narrow_for(&self, raft: &Raft, from: Option<NodeId>, ops: &[&Op]) {
         // `narrow` returns true if it has waited, and new leases may have been granted meanwhile.
         while self

@@ -49,7 +49,7 @@ pub async fn submit(raft: &Raft, leases: &Leases, from: NodeId, mut batch: Vec<P
     let peers = &leases.peers;
     let log = peers.me.store.log();
     let mut flushed = log.flushed();
-    loop {
+    let _submitting = loop {
         if !await_lease(raft).await {
             return false;
         }
@@ -59,15 +59,22 @@ pub async fn submit(raft: &Raft, leases: &Leases, from: NodeId, mut batch: Vec<P
             continue;
         }
         postpone_slow(raft, leases, from, &mut batch).await;
-        if batch.iter().any(|p| p.op.is_visible()) {
-            let ops: Vec<&Op> = batch.iter().map(|p| &p.op).collect();
+        let ops: Vec<&Op> = batch.iter().map(|p| &p.op).collect();
+        let is_visible = ops.iter().any(|op| op.is_visible());
+        // What an operation changes depends on the renames before it in the log.  So no batch may
+        // overtake one that has passed this check against the read leases.
+        let submitting = leases.submitting.lock().await;
+        let has_conflicts = is_visible && leases.granted.exclude(raft, peers, from, &ops);
+        if has_conflicts {
+            drop(submitting);
             leases.narrow_for(raft, Some(from), &ops).await;
+            continue;
         }
         // The leader lease may have expired meanwhile.
         if may_write(raft) {
-            break;
+            break submitting;
         }
-    }
+    };
     leases.rounds.note_batch(peers, payload_bytes(&batch));
     for p in batch {
         let command = Command {

@@ -158,7 +158,7 @@ impl GrantedLeases {
         Some(except)
     }
 
-    /// In log order: excludes from future leases what an entry has renamed, linked or delegated.
+    /// In log order: tells the write sets what an entry has renamed, linked or delegated.
     pub fn applied(&self, meta: &Meta, changes: &[Change]) {
         for (write_set, _) in self.table.lock().readers.values_mut() {
             write_set.note_applied(meta, changes);
@@ -171,9 +171,16 @@ impl GrantedLeases {
         self.table.lock().periods.excluded_by(Some(from))
     }
 
+    /// Excludes what `ops` of node `from` may change from future leases.  Returns false if no
+    /// present lease includes any of it, so that they may be logged now.
+    pub fn exclude(&self, raft: &Raft, peers: &Peers, from: NodeId, ops: &[&Op]) -> bool {
+        let conflicts = self.table(raft).note_proposed(peers, Some(from), ops);
+        !conflicts.is_empty()
+    }
+
     /// Excludes what `ops` of node `from` may change from present and future leases.  Returns false
-    /// if no lease had included any of it, so that they may be logged now.  Otherwise it has waited,
-    /// and must be called again.  `held` is the leader's own lease.
+    /// if no lease had included any of it.  Otherwise it has waited, and must be called again.
+    /// `held` is the leader's own lease.
     pub async fn narrow(
         &self,
         raft: &Raft,
@@ -232,13 +239,9 @@ impl Table {
         // The periods lack the entries of earlier terms, and a resync applies nothing.
         let applied_term = self.known_leader.map(|(leader, _)| leader.term);
         let is_behind = applied_term != self.term || store.is_resyncing();
-        let Excluded {
-            cache,
-            exempt,
-            may_divert,
-        } = self
-            .periods
-            .note_proposed(store.meta(), from, ops, is_behind);
+        let Excluded { cache, may_divert } =
+            self.periods
+                .note_proposed(store.meta(), from, ops, is_behind);
         self.proposed_at = Some(now);
         let mut written = BTreeMap::new();
         for (node, (write_set, _)) in &mut self.readers {
@@ -263,11 +266,11 @@ impl Table {
                 scope.contents = write_set.map_or(all.clone(), |it| it.widen(written));
                 *until = grant.contents_until.max(*until);
             }
-            if Some(*node) != exempt && !except.cache.covers(&cache) {
+            if Some(*node) != from && !except.cache.covers(&cache) {
                 let (scope, until) = conflicts
                     .entry(*node)
                     .or_insert((LeaseScope::default(), now));
-                scope.cache = self.periods.excluded_by(exempt);
+                scope.cache = self.periods.excluded_by(from);
                 *until = grant.cache_until.max(*until);
             }
         }

@@ -17,16 +17,15 @@
 //! A change is excluded from the time of its proposal until the leader has applied it, and for a
 //! second at least, since the same directory is likely to change again.
 
-use super::proposed::{Components, Proposed};
+use super::proposed::Proposed;
 use super::write_set::{fill_blocks, LogProgress, APPEND_TIME_MAX};
 use crate::env::clock::Instant;
 use crate::fs::cache_scope::CacheScope;
-use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
 use crate::fs::{delegation, revoked, session};
 use crate::meta::{Meta, MetaResult, View};
 use common::fs::NodeId;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// Changes are collected in periods of this length.
@@ -39,7 +38,8 @@ struct Period {
     end: Instant,
     /// By the proposing node; None if no node is exempt.
     changes: BTreeMap<Option<NodeId>, CacheScope>,
-    components: Components,
+    /// See `Proposed::moved`.
+    moved: BTreeSet<u32>,
     /// An upper bound on the indexes of its entries.
     last: u64,
 }
@@ -47,9 +47,7 @@ struct Period {
 /// What `note_proposed` has excluded from new leases.
 pub struct Excluded {
     pub cache: CacheScope,
-    /// The node whose lease keeps `cache`: the proposer or none.
-    pub exempt: Option<NodeId>,
-    /// See `Proposed::may_divert`.  Either the move or the transaction may be an earlier proposal.
+    /// See `Proposed::may_divert`.
     pub may_divert: bool,
 }
 
@@ -88,7 +86,7 @@ impl Periods {
     pub fn note_proposed(
         &mut self,
         meta: &Meta,
-        mut from: Option<NodeId>,
+        from: Option<NodeId>,
         ops: &[&Op],
         is_behind: bool,
     ) -> Excluded {
@@ -96,35 +94,24 @@ impl Periods {
         if proposed.is_empty() {
             return Excluded {
                 cache: proposed.scope,
-                exempt: from,
                 may_divert: false,
             };
         }
-        let recent = || self.0.iter().map(|period| &period.components);
         if !proposed.transactions.is_empty() {
-            let may_move = |name: &u32| is_behind || recent().any(|c| c.moved.contains(name));
-            proposed.resolve(&meta.read(), may_move);
-        }
-        // A move can overtake a transaction between this function and the log.  It therefore
-        // excludes all names on behalf of that, also from the lease of its own node.
-        if recent().any(|c| !c.followed.is_disjoint(&proposed.components.moved)) {
-            from = None;
-            proposed.scope.names = InodeSet::all();
-            proposed.may_divert = true;
+            let is_recent = |name: &u32| self.0.iter().any(|period| period.moved.contains(name));
+            proposed.resolve(&meta.read(), |name| is_behind || is_recent(name));
         }
         let now = Instant::now();
         let scope = proposed.scope;
-        let new = proposed.components;
         let is_open = self.0.back().is_some_and(|period| now < period.end);
         let open = is_open.then(|| self.0.pop_back()).flatten();
         let mut period = open.unwrap_or(Period {
             end: now + PERIOD,
             changes: BTreeMap::new(),
-            components: Components::default(),
+            moved: BTreeSet::new(),
             last: u64::MAX,
         });
-        period.components.moved.extend(new.moved);
-        period.components.followed.extend(new.followed);
+        period.moved.extend(proposed.moved);
         let changed = period.changes.entry(from).or_default();
         if !changed.covers(&scope) {
             changed.add(&scope);
@@ -134,7 +121,6 @@ impl Periods {
         self.0.push_back(period);
         Excluded {
             cache: scope,
-            exempt: from,
             may_divert: proposed.may_divert,
         }
     }

@@ -17,7 +17,8 @@
 //! The leader resolves the paths of a transaction in its applied state.  If all their directories
 //! exist, they lead elsewhere at apply only if one of those loses its name first; symbolic links
 //! are never followed.  The leader detects that by the name alone, whatever directory has it,
-//! because that needs no knowledge of the state in between.
+//! because that needs no knowledge of the state in between.  Only earlier proposals matter, since
+//! a later one cannot overtake the transaction (../submit.rs).
 
 use crate::fs::batch;
 use crate::fs::cache_scope::CacheScope;
@@ -30,20 +31,12 @@ use common::transaction::{Step, Transaction};
 use crc32c::crc32c;
 use std::collections::BTreeSet;
 
-/// Hashes of path components.  A collision only widens a scope.
-#[derive(Default)]
-pub struct Components {
-    /// Those that a directory may lose.
-    pub moved: BTreeSet<u32>,
-    /// Those on which the scope of a transaction relies.
-    pub followed: BTreeSet<u32>,
-}
-
 #[derive(Default)]
 pub struct Proposed<'a> {
     /// Includes the transactions only after `resolve`.
     pub scope: CacheScope,
-    pub components: Components,
+    /// Hashes of the names that a directory may lose.  A collision only widens a scope.
+    pub moved: BTreeSet<u32>,
     pub transactions: Vec<&'a Transaction>,
     /// Whether a move may lead a path of a transaction to another directory than the leader finds.
     pub may_divert: bool,
@@ -69,13 +62,13 @@ impl<'a> Proposed<'a> {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.scope.is_empty() && self.components.moved.is_empty() && self.transactions.is_empty()
+        self.scope.is_empty() && self.moved.is_empty() && self.transactions.is_empty()
     }
 
     /// Records a hash of each name that `op` may take from a directory, which would lead a path
     /// through that name elsewhere.
     fn note_moves(&mut self, op: &Op) {
-        let moved = &mut self.components.moved;
+        let moved = &mut self.moved;
         if let Class::ByPath(transaction) = op.describe() {
             let may_move = |step: &&Step| !matches!(step, Step::Put { .. } | Step::Mkdir { .. });
             let steps = transaction.steps.iter().filter(may_move);
@@ -90,12 +83,12 @@ impl<'a> Proposed<'a> {
     /// `may_move` says whether an earlier proposal that `v` lacks may have moved a component.
     pub fn resolve(&mut self, v: &View<'_>, may_move: impl Fn(&u32) -> bool) {
         let steps = self.transactions.iter().flat_map(|it| &it.steps);
-        let Components { moved, followed } = &mut self.components;
+        let mut followed = BTreeSet::new();
         for path in steps.flat_map(Step::paths) {
             let depth = path.names().count().saturating_sub(1);
             followed.extend(path.names().take(depth).map(crc32c));
         }
-        self.may_divert = !followed.is_disjoint(moved) || followed.iter().any(may_move);
+        self.may_divert = !followed.is_disjoint(&self.moved) || followed.iter().any(may_move);
         let dirs = self.existing_dirs(v).filter(|_| !self.may_divert);
         let dirs = dirs.unwrap_or_else(InodeSet::all);
         self.scope.add(&CacheScope::names(dirs));

@@ -14,20 +14,24 @@
 
 //! A write set: the inodes whose contents the leader excludes from one node's leases.  It contains
 //! those that logged but unapplied entries may change, delegated ones, and recently changed ones,
-//! which are likely to change again.  The node's own self-contained operations are left out,
-//! and so are the directories of its own renames and links.
+//! which are likely to change again.  The node's own self-contained operations, renames and links
+//! are left out, because the node checks its reads against those itself.
 //!
-//! The inode that such a rename or link gives a new name enters the set, but no lease is narrowed for
-//! it until another node removes or moves a name, which may be that one.
+//! The inode that such a rename or link gives a new name is remembered apart from the set.  It
+//! enters the set with a transaction, or when another node removes or moves a name, which may be
+//! that one.  So the first such operation within about two seconds waits for the node, in whatever
+//! directory.  In return, the node can use its renamed files without a round trip.
 //!
 //! Inodes are collected in periods.  A closed one is dropped once APPEND_TIME_MAX has passed since
 //! its last proposal, so that all its entries are in the log, and those entries are applied.
 //!
 //! When the leader logs an operation on a name, it does not know which inode the name will have at
 //! apply.  But that is either the inode it has now, or one that an earlier unapplied entry puts
-//! there, which is in the set already.  That inode is added again when the earlier entry is
-//! applied, to a period that lasts until the later entry is applied too.  An inode that an unapplied
-//! entry creates needs no such tracking: the later operation adds all unallocated inode numbers.
+//! there, which is in the set or remembered already.  When the earlier entry is applied, that inode
+//! is carried over to the current period, which lasts until the later entry is applied too.  An inode
+//! that an unapplied entry creates needs no such tracking: the later operation adds all unallocated
+//! inode numbers.  All this relies on operations being logged in the order of their last check
+//! (../submit.rs).
 //!
 //! A directory is renamed like a file.  Only its own record has its parent, and it cannot leave its
 //! quota, so no inode beneath it changes.  Their paths do, which matters in three places:
@@ -64,9 +68,9 @@ pub struct LogProgress {
 pub struct WriteSet {
     /// The inodes of the current period.  Until a lease is requested: all, which needs no upkeep.
     scope: InodeSet,
-    /// The inode numbers that were unallocated when the period began.  Any write adds them all.
+    /// The inode numbers that were unallocated when the period began.  Any noted write includes them.
     unallocated: InodeSet,
-    /// The part of `scope` that the node's own renames and links have added.
+    /// The inodes to which the node's own renames and links may have given a new name.
     renamed: InodeSet,
     /// When the last proposal was submitted.
     logged: Option<Instant>,
@@ -123,7 +127,8 @@ impl WriteSet {
 
     /// Before `ops` are logged: adds the inodes that they may change to the write set, and returns
     /// those that no lease may cover.  Any change also adds all unallocated inode numbers, for the
-    /// files that it may create.  With `are_own`, the node that holds the leases has proposed them.
+    /// files that it may create.  With `are_own`, the node that holds the leases has proposed them,
+    /// and the inodes of renames and links are only remembered.
     pub fn note_proposed(
         &mut self,
         meta: &Meta,
@@ -166,15 +171,14 @@ impl WriteSet {
                 op => note(op),
             }
         }
-        self.add(&changed);
-        self.add(&renamed);
-        self.renamed.add(&renamed);
+        self.renamed.add_within(&renamed, RANGES_MAX);
         if uses_names {
             changed.add(&self.renamed);
-            self.closed
-                .iter()
-                .for_each(|closed| changed.add(&closed.renamed));
+            if let Some(closed) = &self.closed {
+                changed.add(&closed.renamed);
+            }
         }
+        self.add(&changed);
         changed
     }
 
@@ -198,48 +202,72 @@ impl WriteSet {
         self.scope.clone()
     }
 
-    /// Adds the inodes that an applied entry has renamed, linked or delegated to the set that read
-    /// leases exclude: a later entry, already logged, may reach them by their new name.
+    /// Adds the inodes that an applied entry has delegated.  Carries those that it has renamed or
+    /// linked over from the closed period: a later entry, already logged, may reach them by their
+    /// new name.  Before `NARROW_MOVES_SINCE`, a moved directory adds all inodes.
     pub fn note_applied(&mut self, meta: &Meta, changes: &[Change]) {
-        let extends_set =
-            |change: &Change| matches!(change, Change::Entry { .. } | Change::Delegated(_));
-        if self.scope.is_all() || !changes.iter().any(extends_set) {
-            return;
-        }
-        let v = meta.read();
-        let has_moved = |ino| match inode::get(&v, ino) {
-            Ok(inode) => inode.is_some_and(|inode| inode.is_dir() && inode.nlink > 0),
-            Err(_) => true,
-        };
-        self.scope.add(&self.unallocated);
-        // A directory whose entries have changed has no new name itself, unless it has lost one.
-        let parents = InodeSet::of(changes.iter().filter_map(|change| match change {
-            Change::Entry { parent, .. } => Some(*parent),
-            _ => None,
-        }));
         for change in changes {
-            match change {
-                Change::Delegated(granted) => self.add(&granted.scope),
-                Change::Inode { ino, .. } if !parents.contains(*ino) => {
-                    self.add(&InodeSet::of([*ino]))
-                }
-                Change::Entry { lost, .. }
-                    if !has_narrow_moves(&v) && lost.is_some_and(has_moved) =>
-                {
-                    self.add(&InodeSet::all());
-                }
-                Change::Entry { lost, .. } => self.add(&InodeSet::of(*lost)),
-                _ => {}
+            if let Change::Delegated(granted) = change {
+                self.add(&self.unallocated.clone());
+                self.add(&granted.scope);
             }
+        }
+        let named = possibly_named(meta, changes);
+        // Even if the set has all inodes: a lease from before that may still cover a renamed one.
+        if let Some(closed) = &self.closed {
+            let renamed = intersection(&named, &closed.renamed);
+            let changed = intersection(&named, &closed.scope);
+            self.renamed.add_within(&renamed, RANGES_MAX);
+            self.add(&changed);
+        }
+        if named.is_all() {
+            self.scope = named;
         }
     }
 
     fn add(&mut self, scope: &InodeSet) {
-        self.scope.add(scope);
-        if self.scope.ranges() > RANGES_MAX {
-            self.scope = InodeSet::all();
+        self.scope.add_within(scope, RANGES_MAX);
+    }
+}
+
+/// The inodes to which an entry with these `changes` may have given a new name.  Before
+/// `NARROW_MOVES_SINCE`, that is all inodes if it has moved a directory.
+fn possibly_named(meta: &Meta, changes: &[Change]) -> InodeSet {
+    // A directory whose entries have changed has no new name itself, unless it has lost one.
+    let parents = InodeSet::of(changes.iter().filter_map(|change| match change {
+        Change::Entry { parent, .. } => Some(*parent),
+        _ => None,
+    }));
+    let mut named = InodeSet::default();
+    if parents.is_empty() {
+        return named;
+    }
+    let v = meta.read();
+    let has_moved = |ino| match inode::get(&v, ino) {
+        Ok(inode) => inode.is_some_and(|inode| inode.is_dir() && inode.nlink > 0),
+        Err(_) => true,
+    };
+    for change in changes {
+        match change {
+            Change::Inode { ino, .. } if !parents.contains(*ino) => {
+                named.add(&InodeSet::of([*ino]))
+            }
+            Change::Entry { lost, .. } if !has_narrow_moves(&v) && lost.is_some_and(has_moved) => {
+                return InodeSet::all();
+            }
+            Change::Entry { lost, .. } => named.add(&InodeSet::of(*lost)),
+            _ => {}
         }
     }
+    named
+}
+
+fn intersection(one: &InodeSet, other: &InodeSet) -> InodeSet {
+    let mut outside = one.clone();
+    outside.subtract(other);
+    let mut inside = one.clone();
+    inside.subtract(&outside);
+    inside
 }
 
 /// For each range in `new`: adds its whole aligned block of inode numbers to `changed`, if

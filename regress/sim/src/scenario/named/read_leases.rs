@@ -51,6 +51,7 @@ const SAMPLES: usize = 3;
 pub const SCENARIOS: &[Scenario] = scenarios![
     round_trips_of_opens,
     round_trips_of_changes,
+    round_trips_of_repeated_changes,
     far_reader_rarely_delays_writer,
     far_holder_cut_off,
     new_leader_assumes_read_leases,
@@ -370,6 +371,44 @@ fn round_trips_of_changes() {
     });
 }
 
+/// A file that the node itself has just created or renamed stays under its lease, so the next change
+/// of that file takes no further round trip for the lookup.
+fn round_trips_of_repeated_changes() {
+    let test = Test::new();
+    let [_, host, _] = test.hosts();
+    let dir = test.dir;
+    // As in `round_trips_of_changes`.
+    test.cluster.inject(Delay(one_way(&HOSTS, &HOSTS), ms(1)));
+    sleep(secs(60));
+    test.resolve(host, Kernel::Linux, "missing");
+    test.each_distance(|rtt| {
+        for kernel in KERNELS {
+            let time = |names: &[&str], op: FsOp| {
+                // The lease is renewed meanwhile.
+                sleep(ms(300));
+                test.time_change(host, kernel, names, op)
+            };
+            let rounds = [(); SAMPLES].map(|()| {
+                let unlink = FsOp::Unlink {
+                    parent: dir,
+                    name: "first".into(),
+                };
+                [
+                    time(&["first"], create(dir, "first".into())),
+                    time(&["first", "second"], rename(dir, "first", "second")),
+                    time(&["second", "first"], rename(dir, "second", "first")),
+                    time(&["first"], unlink),
+                ]
+            });
+            let calls = ["create", "rename", "second rename", "unlink"];
+            for (index, call) in calls.into_iter().enumerate() {
+                let samples = rounds.map(|round| round[index]);
+                check_trips(&format!("{kernel:?}: {call}"), rtt, &samples, 1);
+            }
+        }
+    });
+}
+
 /// A writer that changes one file after another waits for five revocations, and then for at most
 /// one a second.  The first change ends an idle period of the write set, and four in the next period
 /// exclude the whole block of inode numbers.  Each later period has to exclude the block again.
@@ -452,8 +491,7 @@ fn new_leader_assumes_read_leases() {
     cluster.finish();
 }
 
-/// A node sees its own pending rename once another node has seen it.  Only the first rename of the
-/// file revokes the lease.
+/// A node sees its own pending rename once another node has seen it, although its lease stays.
 fn read_during_own_rename() {
     let test = Test::new();
     let [leader, holder, _] = test.hosts();
