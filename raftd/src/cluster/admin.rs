@@ -136,7 +136,12 @@ pub(super) async fn check_down(consensus: &Consensus, node: NodeId) -> Result<()
 
 /// Removes a `node` that has passed `check_down`, and waits until that is in effect.
 pub(super) async fn remove_down(consensus: &Consensus, node: NodeId) -> Result<(), String> {
+    let must_wait = !can_spare(consensus, node);
     check_remaining(consensus, node).await?;
+    if must_wait {
+        // The node itself may have returned meanwhile.
+        check_down(consensus, node).await?;
+    }
     let member = find_member(consensus, node)?;
     let role = Leaving;
     for (next, other) in member_table(consensus) {

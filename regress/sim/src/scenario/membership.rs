@@ -41,7 +41,7 @@ pub fn role_in_effect(peers: &[CtlPeer], id: NodeId) -> Attempt<MemberRole> {
 }
 
 /// Accepts the refusal with `text`, which means that an earlier attempt has taken effect.
-fn or_done<T>(result: Attempt<T>, text: &str) -> Attempt {
+pub fn or_done<T>(result: Attempt<T>, text: &str) -> Attempt {
     match result {
         Err(cause) if !cause.contains(text) => Err(cause),
         _ => Ok(()),
@@ -82,7 +82,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn confirm_removal(&self, id: NodeId) -> Attempt {
+    pub fn confirm_removal(&self, id: NodeId) -> Attempt {
         self.confirm(|peers| match peers.iter().find(|peer| peer.id == id) {
             Some(peer) => Err(format!("node {id}: still {}", peer.state)),
             None => Ok(()),

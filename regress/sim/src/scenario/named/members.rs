@@ -22,7 +22,7 @@ use crate::scenario::fault::Fault::*;
 use crate::scenario::fault::Outage::*;
 use crate::scenario::fault::{around, between};
 use crate::scenario::formation::Layout;
-use crate::scenario::membership::wipe;
+use crate::scenario::membership::{or_done, wipe};
 use crate::scenario::node::{Node, Phase};
 use crate::scenario::{ms, secs};
 use common::ctl::CtlReq;
@@ -33,6 +33,7 @@ use std::thread::sleep;
 pub const SCENARIOS: &[Scenario] = scenarios![
     token_of_lagging_node,
     unknown_leader,
+    removal_after_return,
     missed_joins,
     missed_turnover,
     missed_witness,
@@ -80,6 +81,27 @@ fn unknown_leader() {
     });
     cluster.heal(absence);
     cluster.expect_liveness();
+    cluster.finish();
+}
+
+/// The removal of a lost node counts a voter that has returned, but has not answered a ping yet.
+fn removal_after_return() {
+    let cluster = Cluster::form(Layout::tokens(3));
+    let [issuer, returning, lost] = [1, 2, 3].map(|host| cluster.node(host));
+    cluster.inject(Down(lost.index(), Kill));
+    let absence = cluster.inject(Down(returning.index(), Kill));
+    sleep(millis(5000, 6000));
+    cluster.heal(absence);
+    let id = lost.state().id;
+    cluster.retry("remove", || {
+        let result = issuer.command(CtlReq::Remove(id));
+        if result.as_ref().is_err_and(|e| e.contains("no majority")) {
+            fail!("membership: a removal was refused with a quorum: {result:?}");
+        }
+        or_done(result, "no such node")
+    });
+    cluster.retry("remove", || cluster.confirm_removal(id));
+    lost.edit().phase = Phase::Removed;
     cluster.finish();
 }
 
