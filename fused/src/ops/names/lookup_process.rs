@@ -21,7 +21,7 @@ use crate::util::{lock, spawn};
 use common::fs::InodeNo;
 use common::lookup::{Reach, PATH_LEN_MAX, UNANSWERED};
 use common::sys::poll::{self, PollFlags};
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io::{ErrorKind, Read, Write};
 use std::os::fd::AsFd;
@@ -38,6 +38,8 @@ pub struct LookupProcess {
     pub alias: Option<(Vec<u8>, InodeNo)>,
     /// The directories that wait for another attempt to move their dentry.
     pub retries: HashSet<InodeNo>,
+    /// For each directory that has yet to be moved: the pause after its last unanswered attempt.
+    pub retry_pauses: HashMap<InodeNo, Duration>,
 }
 
 impl LookupProcess {

@@ -26,8 +26,8 @@
 //! A failed lookup of a moved directory's old name detaches the mounts below it (d_invalidate).
 //!
 //! An attempt that the kernel refuses, or that raftd or the lookup process does not answer in time,
-//! is repeated for as long as the kernel has the directory.  The old name is dropped meanwhile, so
-//! until then getcwd(3) fails there and ".." leads to the old parent.
+//! is repeated for as long as the kernel has the directory.  A stale old name is dropped meanwhile,
+//! so until then getcwd(3) fails there and ".." leads to the old parent.
 //!
 //! Mounts can therefore be detached under overload, and also if programs use both paths.  Following
 //! does not protect those on a `strict` mount or a bind mount, or only in another namespace.
@@ -40,7 +40,7 @@ use super::dentry_table::Name;
 use crate::ops::{Ops, Ticket};
 use crate::util::lock;
 use common::fs::{Cred, FsError, InodeNo};
-use common::lookup::STALE;
+use common::lookup::{PATH_LEN_MAX, STALE};
 use common::msg::{FsOp, FsRep};
 use std::io::{BufRead, BufReader, Seek};
 use std::sync::mpsc;
@@ -50,14 +50,21 @@ use std::time::{Duration, Instant};
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The limit on the steps of one attempt.  Each stale name on its new path takes one.
 const STEPS_MAX: usize = 8;
-/// The pause after a move that the kernel has refused, because a local program holds a lock.
+/// The pause before an unfinished attempt is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// The pause after a step without an answer, which may be the start of a long outage.
+/// The pause after a step without an answer.  It doubles with each such attempt for one directory,
+/// so that a step that is always too slow blocks the notifier only rarely.
 const OUTAGE_DELAY: Duration = Duration::from_secs(1);
+const OUTAGE_DELAY_MAX: Duration = Duration::from_secs(64);
 
-/// An attempt to move a dentry must be repeated after this pause.  The notifier does other work
-/// meanwhile.
-struct RetryAfter(Duration);
+/// Why an attempt to move a dentry must be repeated.  The notifier does other work meanwhile.
+enum Retry {
+    /// The kernel has refused the move because a local program holds a lock, or the attempt has
+    /// used up its steps.
+    Unfinished,
+    /// raftd or the lookup process has not answered in time.
+    Unanswered,
+}
 
 /// Whether `error` says only that raftd cannot answer at present.
 fn is_unanswered(error: &FsError) -> bool {
@@ -109,8 +116,11 @@ impl Ops {
         let mut is_unfinished = false;
         for ino in lost {
             if let Err(retry) = self.follow_rename(ino, &drop_name) {
-                self.follow_later(ino, (parent, name.into()), retry);
+                self.follow_later(ino, (parent, name.into()), self.next_pause(ino, retry));
                 is_unfinished = true;
+            } else {
+                let mut state = lock(&self.state);
+                state.names.lookup_process.retry_pauses.remove(&ino);
             }
         }
         // Either way the kernel first waits for running readers of the directory, so no stale
@@ -123,7 +133,8 @@ impl Ops {
         // A lookup may have replaced the stale dentry before that, and getcwd(3) needs the new one.
         if let Some(dentry) = cached().filter(|d| lock(&self.state).inodes.is_dir(d.ino)) {
             if let Err(retry) = self.look_up_cached(dentry.ino) {
-                self.follow_later(dentry.ino, (parent, name.into()), retry);
+                let pause = self.next_pause(dentry.ino, retry);
+                self.follow_later(dentry.ino, (parent, name.into()), pause);
             }
         }
         false
@@ -131,11 +142,7 @@ impl Ops {
 
     /// Moves the dentry of `ino` to its current path, if it is a directory that still has one.
     /// `drop_name` drops a name from the kernel's cache.
-    fn follow_rename(
-        &self,
-        ino: InodeNo,
-        drop_name: impl Fn(InodeNo, &[u8]),
-    ) -> Result<(), RetryAfter> {
+    fn follow_rename(&self, ino: InodeNo, drop_name: impl Fn(InodeNo, &[u8])) -> Result<(), Retry> {
         let mut failed = Vec::new();
         for _ in 0..STEPS_MAX {
             let Some(path) = self.current_path(ino)? else {
@@ -157,7 +164,7 @@ impl Ops {
         if failed.len() == STEPS_MAX && failed.iter().all(|path| Some(path) == failed.first()) {
             return Ok(());
         }
-        Err(RetryAfter(RETRY_DELAY))
+        Err(Retry::Unfinished)
     }
 
     /// Finds a mount at or below the directory `ino`, in the mount namespace of dfsd.
@@ -187,8 +194,22 @@ impl Ops {
         }
     }
 
-    /// Has the notifier follow `ino` again, as part of another invalidation of `name`.
-    fn follow_later(&self, ino: InodeNo, name: Name, RetryAfter(delay): RetryAfter) {
+    /// Returns the pause before the next attempt to follow `ino`, and records it if it must grow.
+    fn next_pause(&self, ino: InodeNo, retry: Retry) -> Duration {
+        match retry {
+            Retry::Unfinished => RETRY_DELAY,
+            Retry::Unanswered => {
+                let mut state = lock(&self.state);
+                let pause = state.names.lookup_process.retry_pauses.entry(ino);
+                *pause
+                    .and_modify(|pause| *pause = OUTAGE_DELAY_MAX.min(2 * *pause))
+                    .or_insert(OUTAGE_DELAY)
+            }
+        }
+    }
+
+    /// Has the notifier follow `ino` again after `delay`, as part of another invalidation of `name`.
+    fn follow_later(&self, ino: InodeNo, name: Name, delay: Duration) {
         let mut state = lock(&self.state);
         if state.names.lookup_process.retries.insert(ino) {
             let ticket = Ticket::until(Instant::now() + delay);
@@ -204,11 +225,12 @@ impl Ops {
             let mut state = lock(&ops.state);
             state.names.lookup_process.retries.remove(&ino);
             if !state.inodes.is_known(ino) {
+                state.names.lookup_process.retry_pauses.remove(&ino);
                 return;
             }
             drop(state);
             if response.result.as_ref().is_err_and(is_unanswered) {
-                ops.follow_later(ino, name, RetryAfter(OUTAGE_DELAY));
+                ops.follow_later(ino, name, OUTAGE_DELAY);
             } else {
                 ops.invalidations.push_entry(name.0, &name.1, Some(ino));
             }
@@ -223,7 +245,7 @@ impl Ops {
         name: Name,
         ino: InodeNo,
         drop_name: impl Fn(InodeNo, &[u8]),
-    ) -> Result<(), RetryAfter> {
+    ) -> Result<(), Retry> {
         let (parent, name) = name;
         match self.current_path(ino)? {
             Some(path) if path == join(dir, &name) => {
@@ -272,7 +294,7 @@ impl Ops {
     }
 
     /// Asks raftd for the path of `ino`, if it is a directory that the kernel can be made to follow.
-    fn current_path(&self, ino: InodeNo) -> Result<Option<Vec<u8>>, RetryAfter> {
+    fn current_path(&self, ino: InodeNo) -> Result<Option<Vec<u8>>, Retry> {
         let state = lock(&self.state);
         let process = &state.names.lookup_process;
         if !state.inodes.is_dir(ino) || state.inodes.is_orphan(ino) || process.connection.is_none()
@@ -280,7 +302,7 @@ impl Ops {
             return Ok(None);
         }
         if !process.takes_path() {
-            return Err(RetryAfter(OUTAGE_DELAY));
+            return Err(Retry::Unanswered);
         }
         drop(state);
         let result = wait_for(|ticket, sender| {
@@ -291,18 +313,20 @@ impl Ops {
         });
         match result.unwrap_or(Err(FsError::TimedOut)) {
             Ok(FsRep::Target(path)) => Ok(Some(path)),
-            Err(e) if is_unanswered(&e) => Err(RetryAfter(OUTAGE_DELAY)),
+            Err(e) if is_unanswered(&e) => Err(Retry::Unanswered),
             _ => Ok(None),
         }
     }
 
     /// Has the lookup process look up `path`, which makes the kernel move a renamed directory
-    /// there.  Fails if the kernel has refused that move, or if the process has not answered.
-    fn look_up(&self, path: &[u8]) -> Result<(), RetryAfter> {
+    /// there.  Fails if the kernel has refused that move, or if the process has not answered.  A
+    /// path that is too long for the kernel is ignored.
+    fn look_up(&self, path: &[u8]) -> Result<(), Retry> {
         let connection = lock(&self.state).names.lookup_process.connection.clone();
+        let connection = connection.filter(|_| path.len() <= PATH_LEN_MAX);
         match connection.map(|it| it.ask(path, STEP_TIMEOUT)) {
-            Some(Some(STALE)) => Err(RetryAfter(RETRY_DELAY)),
-            Some(None) => Err(RetryAfter(OUTAGE_DELAY)),
+            Some(Some(STALE)) => Err(Retry::Unfinished),
+            Some(None) => Err(Retry::Unanswered),
             _ => Ok(()),
         }
     }
@@ -329,7 +353,7 @@ impl Ops {
 
     /// Has the lookup process look `ino` up by the path at which the kernel has last found it.
     /// An unknown path is ignored.
-    fn look_up_cached(&self, ino: InodeNo) -> Result<(), RetryAfter> {
+    fn look_up_cached(&self, ino: InodeNo) -> Result<(), Retry> {
         let path = self.cached_path(b".", ino);
         path.map_or(Ok(()), |path| self.look_up(&path))
     }
