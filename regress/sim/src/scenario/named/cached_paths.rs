@@ -184,8 +184,8 @@ fn cache_path_moved_while_narrowing() {
     test.finish(&[mover, writer]);
 }
 
-/// The leader cannot tell whether the transaction is in the log yet, so the exchange excludes all
-/// names, even on its own node.
+/// An exchange cannot overtake a transaction that has passed the check against the leases, so it
+/// excludes no further names.
 fn cache_path_moved_after_narrowing() {
     let test = Test::new();
     let writer = test.start(test.follower, transaction(vec![removal()]));
@@ -193,7 +193,7 @@ fn cache_path_moved_after_narrowing() {
     test.check_excluded(false);
     let mover = test.start(test.reader.host.index, exchange());
     mover.join().unwrap();
-    test.check_excluded(true);
+    test.check_excluded(false);
     test.finish(&[]);
 }
 
