@@ -99,6 +99,8 @@ struct State {
     /// The log needs a checkpoint at this entry.
     checkpoint_at: Option<u64>,
     blocked: Option<Blocked>,
+    /// If the disk is exhausted, the growth of the database in a checkpoint may be the cause.
+    may_have_grown: bool,
 }
 
 #[derive(Debug, Default)]
@@ -293,6 +295,27 @@ impl Account {
     /// repeat those entries.
     pub(super) fn end_checkpoint(&self) {
         self.state.lock().frozen = Period::default();
+    }
+
+    /// Runs the `commit` of a checkpoint, and notes whether that exhausts the disk.  The database
+    /// may grow into all the space that apply leaves.
+    pub(super) fn watch_commit<T>(
+        &self,
+        measure: impl Fn() -> io::Result<Disk>,
+        commit: impl FnOnce() -> T,
+    ) -> T {
+        let is_full = || measure().is_ok_and(is_exhausted);
+        let was_full = is_full();
+        self.state.lock().may_have_grown |= !was_full;
+        let result = commit();
+        let is_full = is_full();
+        self.state.lock().may_have_grown &= is_full;
+        result
+    }
+
+    /// Whether another program has exhausted the `disk`, and would also take what the log frees.
+    pub(super) fn is_filled_by_others(&self, disk: Disk) -> bool {
+        is_exhausted(disk) && !self.state.lock().may_have_grown
     }
 }
 

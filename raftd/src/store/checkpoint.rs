@@ -439,7 +439,9 @@ fn checkpoint(store: &Store, kind: Kind) -> bool {
     if let Err(e) = store.data.sync_registered(&dirty) {
         fatal!(e, "checkpoint");
     }
-    if !commit(store, &dirty.dead) {
+    let measure = || store.data.disk();
+    let commit = || commit(store, &dirty.dead);
+    if !store.account().watch_commit(measure, commit) {
         return false;
     }
     let mut counted = dirty.counted;

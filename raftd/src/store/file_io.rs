@@ -23,7 +23,7 @@
 use super::checkpoint::PURGE_POLL;
 use super::queue::{Job, Ticket};
 use super::replay_checksums::ReplayChecksums;
-use super::reserves::{is_exhausted, Backlog};
+use super::reserves::Backlog;
 use super::Store;
 use crate::env::clock::{sleep_blocking, Instant};
 use crate::env::file::is_full;
@@ -259,7 +259,8 @@ impl Worker {
         let free = || store.data.disk().map_or(0, |disk| disk.free);
         let before = free();
         let began = Instant::now();
-        let may_take = is_replay || !store.data.disk().is_ok_and(is_exhausted);
+        let is_filled = |disk| store.account().is_filled_by_others(disk);
+        let may_take = is_replay || !store.data.disk().is_ok_and(is_filled);
         while !(may_take && store.log.remove_spare(is_replay && has_failed)) {
             claim_log();
             let is_over = has_failed || !may_take || began.elapsed() >= SHRINK_MAX;

@@ -316,3 +316,27 @@ fn the_log_leaves_the_space_of_its_unapplied_entries() {
         assert!(first_failure(false).is_some(), "{has_restarted}");
     }
 }
+
+#[test]
+fn a_checkpoint_that_exhausts_the_disk_is_not_taken_for_another_program() {
+    let account = Account::default();
+    let free = std::cell::Cell::new(100);
+    let disk = || Disk {
+        free: free.get() * MIB,
+        all: 4096 * MIB,
+        inodes_free: 1000,
+        inodes: 1000,
+    };
+    let blames_others_after = |before, after| {
+        free.set(before);
+        account.watch_commit(|| Ok(disk()), || free.set(after));
+        account.is_filled_by_others(disk())
+    };
+    assert!(!blames_others_after(100, 90));
+    assert!(blames_others_after(10, 9), "filled between two checkpoints");
+    assert!(!blames_others_after(60, 20));
+    assert!(!blames_others_after(20, 10), "still full from the last one");
+    assert!(!blames_others_after(100, 90));
+    free.set(0);
+    assert!(account.is_filled_by_others(disk()));
+}
