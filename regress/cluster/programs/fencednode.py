@@ -16,6 +16,7 @@
 """When the fence of a node begins and ends, and what health says meanwhile.
 Node 1 has the holders, and the leader, node 2, has the rivals."""
 
+import contextlib
 import json
 import mmap
 import os
@@ -103,6 +104,13 @@ def stopped_command(name):
     return command, pids
 
 
+def continue_command(pids):
+    """A dfsctl that has lost its lock can kill and reap its children before they get the signal."""
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGCONT)
+
+
 def health_reports_a_fenced_node():
     """A stopped fused cannot be drained, so the node stays fenced although the holder is gone."""
     holder = hold("stopped")
@@ -173,7 +181,7 @@ def a_suspended_command_gets_time_to_end():
     ctl("resume", 1)
     eventually(lambda: error_of_chmod(f"{A}/suspended") is None)
     check(time.monotonic() >= resumed + MARGIN, "the fence has ended before the margin")
-    send(signal.SIGCONT, pids)
+    continue_command(pids)
     command.wait()
     rival.leave()
     wait_until_healthy()
@@ -186,7 +194,7 @@ def a_drain_waits_for_the_quorum():
     outages = restarts.logged(1, "no quorum")
     ctl("cut", 1)
     eventually(lambda: restarts.logged(1, "no quorum") > outages)
-    send(signal.SIGCONT, pids)
+    continue_command(pids)
     command.wait()
     eventually(lambda: not holders(2))
     ctl("heal")
