@@ -140,7 +140,7 @@ fn count_mounts(point: &std::path::Path) -> usize {
 }
 
 /// On OpenBSD, unmount(2) of a dead mount may hang.  So the next mount goes on top, and only a live
-/// mount is unmounted.
+/// mount is unmounted, even if it is in use.
 #[test]
 fn dead_mounts_are_not_unmounted() {
     if skip("dead_mounts_are_not_unmounted") {
@@ -168,6 +168,7 @@ fn dead_mounts_are_not_unmounted() {
     dfsd.wait_for("serving");
     wait_current(&dir);
     assert_eq!(fs::read(&file).expect("read"), b"still here");
+    let _in_use = fs::File::open(&file).expect("open");
     dfsd.signal("TERM");
     dfsd.wait_for("detached, but a dead mount is left there");
     assert_eq!(dfsd.wait().code(), Some(0));

@@ -140,9 +140,15 @@ fn umount(point: &Path, flags: MntFlags) -> nix::Result<()> {
 /// with 0 or the errno: EBUSY if the mount is in use.  The caller must be single-threaded.
 #[cfg(not(target_os = "openbsd"))]
 pub fn spawn_unmount(point: &Path) -> io::Result<libc::pid_t> {
+    // Where dead mounts stay there is no later attempt, so this one is forced, as on OpenBSD.
+    let flags = if detaches_dead() {
+        MntFlags::empty()
+    } else {
+        MntFlags::MNT_FORCE | MntFlags::MNT_DETACH
+    };
     super::process::fork_call(None, || {
         super::title::set("unmount");
-        let done = umount(point, MntFlags::empty());
+        let done = umount(point, flags);
         done.map_or_else(|e| e as i32, |()| 0)
     })
 }
