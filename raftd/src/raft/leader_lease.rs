@@ -19,7 +19,7 @@
 //! majority has acknowledged.  A leadership transfer or a system suspend voids the lease.
 
 use super::config::Raft;
-use super::read_lease::{delegated_to_others, GrantedLeases, HeldLease};
+use super::read_lease::{delegated_to_others, Cause, GrantedLeases, HeldLease};
 use super::round::Rounds;
 use crate::env::clock::{boottime, Instant};
 use crate::fs::cache_scope::CacheScope;
@@ -106,13 +106,13 @@ impl Leases {
         })
     }
 
-    /// On the leader: returns when no read lease covers what `ops` of node `from` may change.
-    /// Without `from`, no node's lease is exempt.
-    pub async fn narrow_for(&self, raft: &Raft, from: Option<NodeId>, ops: &[&Op]) {
+    /// On the leader: returns when no read lease covers what `ops` may change, apart from what
+    /// `cause` exempts.
+    pub async fn narrow_for(&self, raft: &Raft, cause: Cause, ops: &[&Op]) {
         // `narrow` returns true if it has waited, and new leases may have been granted meanwhile.
         while self
             .granted
-            .narrow(raft, &self.peers, &self.held, from, ops)
+            .narrow(raft, &self.peers, &self.held, cause, ops)
             .await
         {}
     }

@@ -16,6 +16,7 @@
 
 use super::config::Raft;
 use super::leader_lease::Leases;
+use super::read_lease::Cause;
 use crate::env::clock::{now, sleep, timeout};
 use crate::fs::op::{Command, Op, Origin};
 use crate::fs::payload::Payload;
@@ -67,7 +68,7 @@ pub async fn submit(raft: &Raft, leases: &Leases, from: NodeId, mut batch: Vec<P
         let has_conflicts = is_visible && leases.granted.exclude(raft, peers, from, &ops);
         if has_conflicts {
             drop(submitting);
-            leases.narrow_for(raft, Some(from), &ops).await;
+            leases.narrow_for(raft, Cause::Proposal(from), &ops).await;
             continue;
         }
         // The leader lease may have expired meanwhile.
@@ -106,7 +107,7 @@ async fn postpone_slow(raft: &Raft, leases: &Leases, from: NodeId, batch: &mut [
             let ops = [&p.op];
             tokio::select! {
                 biased;
-                () = leases.narrow_for(raft, Some(from), &ops) => return,
+                () = leases.narrow_for(raft, Cause::Proposal(from), &ops) => return,
                 // Most proposals have no conflict, and need no timer.
                 () = async { sleep(limit).await } => {}
             }

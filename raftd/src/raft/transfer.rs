@@ -20,6 +20,7 @@
 //! leadership and is still the leader, cluster/health.rs retries the transfer.
 
 use super::config::Raft;
+use super::read_lease::Cause;
 use super::Consensus;
 use crate::env::clock::{sleep, timeout, Instant};
 use crate::env::task::spawn;
@@ -82,7 +83,9 @@ async fn transfer(consensus: Consensus, to: Target) -> bool {
     };
     // The target will not wait for the leases of this term to end, so end them.
     leases.void_for_transfer(raft.metrics().borrow_watched().current_term);
-    leases.narrow_for(raft, None, &[&Op::any_change()]).await;
+    leases
+        .narrow_for(raft, Cause::Transfer, &[&Op::any_change()])
+        .await;
     if raft.trigger().transfer_leader(target).await.is_err() {
         return false;
     }

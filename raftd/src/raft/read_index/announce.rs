@@ -27,7 +27,7 @@ use crate::env::clock::{sleep, timeout, Instant};
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::op::Op;
 use crate::peer::wire::PeerMsg;
-use crate::raft::read_lease::Release;
+use crate::raft::read_lease::{Cause, Release};
 use crate::util::Mutex;
 use common::fs::NodeId;
 use futures_util::FutureExt;
@@ -156,10 +156,12 @@ impl ReadIndex {
         }
     }
 
-    /// On the leader: narrows the leases for `op`, and returns what `from` need not announce now.
+    /// On the leader: narrows the other nodes' leases for `op`, and returns what `from` need not
+    /// announce now.
     pub async fn answer_announcement(&self, from: NodeId, op: &Op) -> Option<CacheScope> {
         self.raft.is_leader().then_some(())?;
-        self.leases.narrow_for(&self.raft, Some(from), &[op]).await;
+        let cause = Cause::Announcement(from);
+        self.leases.narrow_for(&self.raft, cause, &[op]).await;
         Some(self.leases.granted.excluded_by(from))
     }
 }

@@ -73,6 +73,26 @@ struct Grant {
     except: LeaseScope,
 }
 
+/// Why leases are narrowed, which decides what the node that asks for it keeps of its own.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// The node keeps its cache part, and the contents that it checks itself.
+    Proposal(NodeId),
+    /// The node keeps its whole lease, because the proposal will be checked too.
+    Announcement(NodeId),
+    /// A leadership transfer, which exempts no node.
+    Transfer,
+}
+
+impl Cause {
+    fn node(self) -> Option<NodeId> {
+        match self {
+            Cause::Proposal(node) | Cause::Announcement(node) => Some(node),
+            Cause::Transfer => None,
+        }
+    }
+}
+
 /// For each node: what it must give up, and when its leases no longer cover the change anyway.
 type Conflicts = BTreeMap<NodeId, (LeaseScope, Instant)>;
 
@@ -174,24 +194,25 @@ impl GrantedLeases {
     /// Excludes what `ops` of node `from` may change from future leases.  Returns false if no
     /// present lease includes any of it, so that they may be logged now.
     pub fn exclude(&self, raft: &Raft, peers: &Peers, from: NodeId, ops: &[&Op]) -> bool {
-        let conflicts = self.table(raft).note_proposed(peers, Some(from), ops);
+        let cause = Cause::Proposal(from);
+        let conflicts = self.table(raft).note_proposed(peers, cause, ops);
         !conflicts.is_empty()
     }
 
-    /// Excludes what `ops` of node `from` may change from present and future leases.  Returns false
-    /// if no lease had included any of it.  Otherwise it has waited, and must be called again.
-    /// `held` is the leader's own lease.
+    /// Excludes what `ops` may change from present and future leases.  Returns false if no lease
+    /// had included any of it.  Otherwise it has waited, and must be called again.  `held` is the
+    /// leader's own lease.
     pub async fn narrow(
         &self,
         raft: &Raft,
         peers: &Peers,
         held: &HeldLease,
-        from: Option<NodeId>,
+        cause: Cause,
         ops: &[&Op],
     ) -> bool {
         let (conflicts, last) = {
             let mut table = self.table(raft);
-            (table.note_proposed(peers, from, ops), table.last)
+            (table.note_proposed(peers, cause, ops), table.last)
         };
         let has_conflicts = !conflicts.is_empty();
         let narrow = |(node, (scope, until))| async move {
@@ -229,10 +250,11 @@ impl Table {
         });
     }
 
-    /// Excludes what `ops` of node `from` may change from future leases, and returns what the
-    /// holders of present ones must give up.  A holder gives up all that is being changed, so that
-    /// it is asked less often.
-    fn note_proposed(&mut self, peers: &Peers, from: Option<NodeId>, ops: &[&Op]) -> Conflicts {
+    /// Excludes what `ops` may change from future leases, and returns what the holders of present
+    /// ones must give up.  A holder gives up all that is being changed, so that it is asked less
+    /// often.
+    fn note_proposed(&mut self, peers: &Peers, cause: Cause, ops: &[&Op]) -> Conflicts {
+        let from = cause.node();
         let store = &peers.me.store;
         let now = Instant::now();
         let mut conflicts = Conflicts::new();
@@ -248,7 +270,9 @@ impl Table {
             let mut ops = ops.to_vec();
             let is_own = from == Some(*node);
             ops.retain(|op| !is_own || !op.is_self_contained());
-            let inodes = if may_divert {
+            let inodes = if cause == Cause::Announcement(*node) {
+                InodeSet::default()
+            } else if may_divert {
                 write_set.note_unpredictable(now)
             } else {
                 write_set.note_proposed(store.meta(), &ops, is_own, now)

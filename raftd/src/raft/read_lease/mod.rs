@@ -47,7 +47,7 @@ mod periods;
 mod proposed;
 mod write_set;
 
-pub use granted::GrantedLeases;
+pub use granted::{Cause, GrantedLeases};
 pub use held::{now, HeldLease, Holder, LocalChange, Release, SharedLease, RENEW_AT};
 pub use periods::delegated_to_others;
 pub use proposed::Proposed;

@@ -52,6 +52,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     round_trips_of_opens,
     round_trips_of_changes,
     round_trips_of_repeated_changes,
+    slow_changes_keep_own_lease,
     far_reader_rarely_delays_writer,
     far_holder_cut_off,
     new_leader_assumes_read_leases,
@@ -407,6 +408,30 @@ fn round_trips_of_repeated_changes() {
             }
         }
     });
+}
+
+/// Each rename waits for the lease of a third node, and so takes long enough to be announced.  The
+/// lookups before the next one still take no round trip.
+fn slow_changes_keep_own_lease() {
+    let test = Test::new();
+    let [leader, host, holder] = test.hosts();
+    let names = ["a", "b", "c", "d", "e", "f", "g"];
+    for name in names {
+        test.add_file(leader, name);
+    }
+    test.make_far_holder(holder, "a");
+    test.make_far_holder(host, "a");
+    let samples = names.map(|name| {
+        sleep(ms(600));
+        let op = rename(test.dir, name, "new");
+        test.time_change(host, Kernel::OpenBsd, &[name, "new"], op)
+    });
+    if samples.iter().all(|[_, change]| *change < FAR * 3 / 2) {
+        fail!("scenario: no rename has waited for the third node: {samples:?}");
+    }
+    let lookups = samples.map(|[reads, _]| [reads, Duration::ZERO]);
+    check_trips("lookups between slow renames", FAR, &lookups, 0);
+    test.cluster.finish();
 }
 
 /// A writer that changes one file after another waits for five revocations, and then for at most
