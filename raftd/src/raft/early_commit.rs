@@ -35,9 +35,10 @@
 //!   committing it (figure 8 of the Raft paper).
 //! - **Truncation.**  Only a later leader without E can replace E on the old leader.  The old leader
 //!   gives that one no vote, so the follower has voted for it, and its check of the term fails.
-//! - **Membership.**  The two nodes must be a majority of each set of voters in the newest
-//!   membership of the leader's log, as for any commit.  Thus only clusters of at most three voters
-//!   have offers.  A membership that is logged later follows E, so a candidate with it has E too.
+//! - **Membership.**  The two nodes must be a quorum of the newest membership in the leader's log.
+//!   openraft decides that as for any commit, also in a joint membership.  Thus only clusters of at
+//!   most three voters have offers.  A membership that is logged later follows E, so a candidate
+//!   with it has E too.
 //! - **A learner** is in no set of voters and adds nothing.  **A witness** has the whole log and
 //!   counts like any voter.
 //! - **A node that has lost its log** rejoins (vote_guard.rs), or is found to be rolled back
@@ -67,9 +68,9 @@ use common::fs::NodeId;
 use common::log_debug;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::membership::QuorumSet;
 use openraft::raft::AppendEntriesRequest;
 use openraft::RaftState;
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -104,8 +105,8 @@ pub async fn offer(raft: &Raft, leases: &Leases, follower: NodeId) -> Option<Pee
     if !is_distant(&leases.peers, follower) || !may_write(raft) {
         return None;
     }
-    let pair = BTreeSet::from([me.node, follower]);
-    let found = raft.with_raft_state(move |state| last_if_quorum(state, &pair));
+    let pair = [me.node, follower];
+    let found = raft.with_raft_state(move |state| last_if_quorum(state, pair));
     let (vote, last) = found.await.ok()??;
     timeout(ATTEMPT_MAX, wait_flushed(leases, last))
         .await
@@ -126,19 +127,13 @@ pub async fn offer(raft: &Raft, leases: &Leases, follower: NodeId) -> Option<Pee
 
 /// The leader's vote and last entry, if the nodes in `pair` are a quorum.  That entry is of the
 /// leader's term, which has begun with a blank entry.
-fn last_if_quorum(state: &RaftState<TypeConfig>, pair: &BTreeSet<NodeId>) -> Option<(Vote, LogId)> {
-    let voters = state.membership_state.effective().get_joint_config();
-    if !state.server_state.is_leader() || !is_quorum(pair, voters) {
+fn last_if_quorum(state: &RaftState<TypeConfig>, pair: [NodeId; 2]) -> Option<(Vote, LogId)> {
+    let membership = state.membership_state.effective();
+    // The lease is known from openraft's metrics, which are outdated while it saves a new vote.
+    if !state.server_state.is_leader() || !membership.is_quorum(pair.iter()) {
         return None;
     }
     Some((*state.vote_ref(), *state.log_ids.last()?))
-}
-
-/// Whether `nodes` are a majority of the voters.  During a membership change `voters` can have two
-/// sets, and both need a majority.
-fn is_quorum(nodes: &BTreeSet<NodeId>, voters: &[BTreeSet<NodeId>]) -> bool {
-    let has_majority = |set: &BTreeSet<NodeId>| set.intersection(nodes).count() > set.len() / 2;
-    voters.iter().all(has_majority)
 }
 
 /// On the leader: waits until the last entry that it has offered for an early commit is committed
@@ -242,15 +237,6 @@ mod tests {
     use super::*;
     use crate::peer::handshake::tests::{me, run};
     use crate::raft::heartbeat::tests::{append, start_raft, LEADER};
-
-    #[test]
-    fn a_joint_membership_needs_both_majorities() {
-        let set = |ids: &[u64]| BTreeSet::from_iter(ids.iter().copied().map(NodeId));
-        let pair = set(&[1, 2]);
-        assert!(is_quorum(&pair, &[set(&[1, 2, 3]), set(&[1, 2, 4])]));
-        assert!(!is_quorum(&pair, &[set(&[1, 2, 3]), set(&[1, 2, 3, 4])]));
-        assert!(!is_quorum(&pair, &[set(&[1, 3, 4]), set(&[1, 2, 3])]));
-    }
 
     /// The follower has another entry at the offered index.  The entries before it are on both
     /// nodes, but of an earlier term, so a third node could still replace them.
