@@ -27,6 +27,7 @@ const LOSS: &str = "acknowledged changes: not committed";
 
 pub const EARLY_COMMIT: &str = "raftd: early commit";
 pub const OUTDATED_OFFER: &str = "raftd: outdated offer of an early commit";
+pub const NON_LEADER_OFFER: &str = "raftd: offer of a node that does not lead";
 
 /// A part of a log line, and the path that it shows.
 const PATHS: &[(&str, &str)] = &[
@@ -156,6 +157,9 @@ pub fn note_log_line(host: usize, line: &str) {
     }
     if line.contains("No space left") || line.contains("disk full") {
         SHORTAGES.lock().unwrap().insert(host);
+    }
+    if line.contains("early commit: sender is not the leader") {
+        report::count(NON_LEADER_OFFER);
     }
     if line.contains(LOSS) {
         LOSSES.lock().unwrap().insert(host);

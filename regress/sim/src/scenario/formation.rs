@@ -15,12 +15,13 @@
 //! Draws the layout of a cluster, and forms it as dfs-guide(7) describes.
 
 use super::cluster::{Cluster, NAME};
+use super::fault::{between, Fault, FaultId, Outage};
 use super::node::Node;
 use crate::random::{chance, millis, pick, range, shuffle};
 use crate::report::count;
 use common::conf::{Peer, DEFAULTS};
-use common::ctl::CtlReq;
 use common::ctl::MemberRole::{self, Learner, Voter, Witness};
+use common::ctl::{CtlPeer, CtlReq, PeerState};
 use common::fs::NodeId;
 use common::timing::LOCK_LEASE_MIN;
 use std::sync::Arc;
@@ -122,6 +123,30 @@ impl Cluster {
         trace!("scenario: formed");
         cluster.workload.begin();
         cluster
+    }
+
+    /// Forms a cluster of three static peers without a workload.  Host 3 is down from before the
+    /// first election until the returned fault is healed.  For that long the cluster stays at the
+    /// lowest version of this release.
+    pub fn form_at_lowest_version() -> (Arc<Cluster>, FaultId) {
+        let cluster = Cluster::empty(DEFAULTS.lock_lease);
+        // A founder votes only once it has met all others.
+        let partition = cluster.inject(Fault::Reject(between(&[1], &[2])));
+        cluster.start_static(3);
+        let remaining = [cluster.node(1), cluster.node(2)];
+        let is_third = |peer: &CtlPeer| peer.id == NodeId(3) && peer.state == PeerState::Up;
+        for node in &remaining {
+            cluster.retry("handshake", || {
+                let third = node.peers()?.into_iter().find(is_third);
+                third.ok_or("node 3 is not up".into())
+            });
+        }
+        let outage = cluster.inject(Fault::Down(3, Outage::Kill));
+        cluster.heal(partition);
+        for node in &remaining {
+            cluster.await_role(node, Voter);
+        }
+        (cluster, outage)
     }
 
     fn start_static(&self, voters: usize) -> Vec<Arc<Node>> {

@@ -18,32 +18,27 @@
 //!
 //! | Condition | Scenario |
 //! | --- | --- |
+//! | the cluster version has the messages | `awaits_cluster_version` |
+//! | the leader has its lease | `offer_without_quorum` |
+//! | the node that offers still leads | `offer_during_transfer` |
 //! | the leader has flushed the entry | `awaits_leaders_flush` |
-//! | the two nodes are a majority of the voters | `with_five_voters` |
+//! | the two nodes are a quorum | `with_five_voters` |
 //! | a learner does not count | `on_learner` |
 //! | the newest membership counts, not the committed one | `during_promotion` |
+//! | the follower skips a committed entry | `skips_committed_entry` |
+//! | the follower waits for the entry | `offer_before_entry` |
 //! | the follower's openraft accepts the empty Append | `offer_before_election` |
 //! | a read index waits for the last offer, and is raised to it | `is_seen_everywhere` |
 //! | the backlog is small | `behind_backlog` |
 //! | each of the two nodes finds the other distant | `only_at_a_distance` |
 //!
-//! The simulator has no mixed versions.  Without the check of the cluster version,
-//! cluster/programs/conformupgrade.py fails.
+//! Without the check of the lease, some seeds pass, because the election precedes the offer.
 //!
-//! No scenario fails without just one of the other conditions:
+//! One condition has a unit test instead, because only a faulty peer violates it: the offer is the
+//! leader's own, and of its term.
 //!
-//! - **Both sets of a joint membership.**  raftd changes one voter at a time, for which openraft
-//!   logs no joint membership.  In one that an earlier release has left, the sets differ by one
-//!   voter, so a majority of either overlaps each majority of the other.  A unit test checks this
-//!   condition.
-//! - **The leader has its lease, and the follower skips a committed entry.**  A leader without a
-//!   lease logs nothing, so either condition keeps its offers from postponing elections endlessly.
-//!   Without both, most seeds of `offer_without_quorum` fail.
-//! - **The node that offers is the leader.**  The check of its lease has just shown that too.
-//! - **The offer is the leader's own, and of its term.**  Only a faulty peer sends another.  A unit
-//!   test checks this condition.
-//! - **The follower waits for its flush.**  openraft accepts the Append only after that flush.  The
-//!   wait only saves an offer that overtakes its entry.
+//! A joint membership needs no condition, because openraft decides what a quorum is.  No scenario
+//! can reach one: raftd changes one voter at a time, for which openraft logs none.
 //!
 //! `offer_after_election` passes even if the follower commits any offer that it gets.  openraft
 //! ignores the commit index of an earlier term once it has an Append of a later leader, or has
@@ -56,7 +51,7 @@ use super::mounts::call_mount;
 use super::test_file::await_that;
 use super::Scenario;
 use crate::client::{Client, Reply};
-use crate::coverage::{EARLY_COMMIT, OUTDATED_OFFER};
+use crate::coverage::{EARLY_COMMIT, NON_LEADER_OFFER, OUTDATED_OFFER};
 use crate::host::WRITE_MAX;
 use crate::kernel::now;
 use crate::report::counted;
@@ -67,14 +62,19 @@ use crate::scenario::fault::{around, between, one_way};
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
 use crate::workload::{attr_of, create, setattr, walk};
-use common::ctl::{CtlReq, MemberRole::Learner};
+use common::ctl::snapshot::CtlSchedule;
+use common::ctl::MemberRole::{Learner, Voter};
+use common::ctl::{CtlRep, CtlReq, Role};
 use common::fs::{InodeNo, KillPriv};
 use common::msg::{ChannelKind, FsOp, LookedUp};
+use common::snapshot::Schedule;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::thread::{sleep, JoinHandle};
 use std::time::Duration;
 
+/// The first cluster version with early commits.
+const SINCE: u16 = 19;
 const ROUND_TRIP: Duration = ms(40);
 /// Time for the nodes to measure a new distance.
 const SETTLE_TIME: Duration = secs(4);
@@ -83,6 +83,7 @@ const OBSERVED_FOR: Duration = ms(400);
 
 pub const SCENARIOS: &[Scenario] = scenarios![
     early_commit_is_seen_everywhere,
+    early_commit_awaits_cluster_version,
     early_commit_awaits_leaders_flush,
     early_commit_with_five_voters,
     early_commit_on_learner,
@@ -90,6 +91,9 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     early_commit_offer_after_election,
     early_commit_offer_before_election,
     early_commit_offer_without_quorum,
+    early_commit_offer_during_transfer,
+    early_commit_offer_before_entry,
+    early_commit_skips_committed_entry,
     early_commit_only_at_a_distance,
     early_commit_behind_backlog,
 ];
@@ -106,15 +110,22 @@ struct Test {
 }
 
 impl Test {
-    /// The proposer is the first host that does not lead.
     fn new(layout: Layout) -> Test {
         let cluster = Cluster::form(layout);
         cluster.workload.finish(&[]);
-        let mut others = cluster.hosts();
+        end_schedules(&cluster);
+        Test::on(cluster)
+    }
+
+    /// The proposer is the first running host that does not lead.
+    fn on(cluster: Arc<Cluster>) -> Test {
+        let hosts = cluster.hosts();
+        let mut others = hosts.clone();
+        others.retain(|host| !cluster.faults().is_down(*host));
         let add_mount =
             |host: &usize| (*host, add_mount_with_timeout(&cluster, *host, 2, secs(30)));
         let mounts = others.iter().map(add_mount).collect();
-        cluster.inject(Delay(one_way(&others, &others), ROUND_TRIP / 2));
+        cluster.inject(Delay(one_way(&hosts, &hosts), ROUND_TRIP / 2));
         sleep(SETTLE_TIME);
         let leader = cluster.leader();
         others.retain(|host| *host != leader);
@@ -220,6 +231,11 @@ impl Test {
         fail!("scenario: no outdated offer");
     }
 
+    /// The index of the last entry in the proposer's log.
+    fn last_index(&self) -> u64 {
+        self.cluster.node(self.proposer).log().expect("log").last
+    }
+
     /// Stalls the flushes of all nodes but the leader and the proposer.
     fn stall_others(&self) {
         for host in &self.others {
@@ -239,6 +255,17 @@ impl Test {
     }
 }
 
+/// Ends the workload's snapshot schedules, whose entries would disturb the scripts.
+fn end_schedules(cluster: &Cluster) {
+    let node = cluster.node(1);
+    for reply in cluster.retry("snapshots", || node.command(CtlReq::ShowSnapshots)) {
+        if let CtlRep::Schedule(CtlSchedule { period, .. }) = reply {
+            let end = CtlReq::SetSchedule(Schedule { period, keep: 0 }, None);
+            node.command(end).expect("schedule");
+        }
+    }
+}
+
 /// The proposer acknowledges a change before the leader knows of its commit, yet no read misses it.
 fn early_commit_is_seen_everywhere() {
     let test = Test::new(Layout::static_peers(3));
@@ -252,6 +279,32 @@ fn early_commit_is_seen_everywhere() {
         fail!("scenario: no early commit");
     }
     test.cluster.finish();
+}
+
+/// A node of the previous release would close the connection on a request for an offer.
+fn early_commit_awaits_cluster_version() {
+    let (cluster, outage) = Cluster::form_at_lowest_version();
+    let test = Test::on(cluster);
+    let cluster = &test.cluster;
+    let proposer = cluster.node(test.proposer);
+    let version = || proposer.summary().expect("status").version;
+    if version() >= SINCE {
+        fail!("scenario: the cluster version is {}", version());
+    }
+    // The leader does not check the version, so it would grant a request.
+    if test.commits_early() {
+        fail!("early commit: at cluster version {}", version());
+    }
+
+    cluster.heal(outage);
+    cluster.await_role(&cluster.node(3), Voter);
+    await_that("new cluster version", || version() >= SINCE);
+    if !test.commits_early() {
+        fail!("early commit: none at cluster version {}", version());
+    }
+    test.expect_size(3);
+    // `finish` would wait for a workload.
+    cluster.expect_clean();
 }
 
 fn early_commit_awaits_leaders_flush() {
@@ -346,7 +399,7 @@ fn early_commit_offer_before_election() {
 }
 
 /// A leader that cannot connect to the only other running voter gives way, although that voter
-/// reaches it and keeps asking for offers.
+/// reaches it and keeps asking for offers.  It offers not even an entry that both have flushed.
 fn early_commit_offer_without_quorum() {
     let test = Test::new(Layout::tokens(3));
     let cluster = &test.cluster;
@@ -354,17 +407,101 @@ fn early_commit_offer_without_quorum() {
         let down = cluster.inject(Down(test.others[0], Kill));
         test.truncate(1);
         sleep(secs(1));
+        // The proposer gets the entry, but the offer and the acknowledgement are lost.
+        let slow = cluster.inject(SlowDisk(test.leader, ROUND_TRIP / 2));
+        let last = test.last_index();
+        let truncating = test.start_truncate(2);
+        await_that("entry", || test.last_index() > last);
         let cut = cluster.inject(Reject(between(&[test.leader], &[test.proposer])));
         cluster.inject(Reset(test.leader, test.proposer));
-        let truncating = test.start_truncate(2);
+        cluster.heal(slow);
         sleep(secs(3));
+
+        let before = counted(EARLY_COMMIT);
         cluster.heal(cut);
         if let Err(e) = truncating.join().unwrap() {
             fail!("early commit: no new leader: {e:?}");
         }
+        if counted(EARLY_COMMIT) > before {
+            fail!("early commit: although the leader has lost its quorum");
+        }
         cluster.heal(down);
     });
     cluster.finish();
+}
+
+/// A request reaches the leader while it saves its vote for a successor, and still has its lease.
+fn early_commit_offer_during_transfer() {
+    let test = Test::new(Layout::static_peers(3));
+    let cluster = &test.cluster;
+    let leader = cluster.node(test.leader);
+    let successor = cluster.node(test.others[0]);
+    test.truncate(1);
+    sleep(3 * ROUND_TRIP);
+    // The proposer does not learn of the election.
+    cluster.inject(Cut(between(&[test.proposer], &test.others)));
+    let transfer = CtlReq::Transfer(Some(successor.state().id));
+    let host = leader.host.clone();
+    let transferring = host.spawn("dfsctl", move || leader.command(transfer));
+    await_that("candidate", || {
+        let own = successor.own_row();
+        own.is_ok_and(|own| own.role == Role::Candidate)
+    });
+    cluster.inject(SlowDisk(test.leader, 4 * ROUND_TRIP));
+    sleep(ROUND_TRIP / 2);
+    let truncating = test.start_truncate(2);
+    sleep(OBSERVED_FOR);
+    if counted(NON_LEADER_OFFER) > 0 {
+        fail!("early commit: an offer of a former leader");
+    }
+    cluster.heal_all();
+    transferring.join().unwrap().expect("transfer");
+    truncating.join().unwrap().expect("truncate");
+    test.expect_size(2);
+    cluster.finish();
+}
+
+/// An offer overtakes its entry, which has to be retransmitted, and is used nevertheless.
+fn early_commit_offer_before_entry() {
+    let test = Test::new(Layout::static_peers(3));
+    let cluster = &test.cluster;
+    test.truncate(1);
+    sleep(3 * ROUND_TRIP);
+    test.stall_others();
+    // The leader sends the entry during the cut, and the offer after it.
+    cluster.inject(SlowDisk(test.leader, 2 * ROUND_TRIP));
+    let cut = cluster.inject(Cut(vec![(test.leader, test.proposer)]));
+    let last = test.last_index();
+    let before = counted(EARLY_COMMIT);
+    let truncating = test.start_truncate(2);
+    sleep(ROUND_TRIP * 3 / 2);
+    cluster.heal(cut);
+    sleep(3 * ROUND_TRIP);
+    if test.last_index() > last {
+        fail!("scenario: the entry was not delayed");
+    }
+    truncating.join().unwrap().expect("truncate");
+    if counted(EARLY_COMMIT) == before {
+        fail!("early commit: none after an offer has overtaken its entry");
+    }
+    cluster.heal_all();
+    test.expect_size(2);
+    cluster.finish();
+}
+
+/// The leader flushes so late that the two followers commit the entry before it is offered.
+fn early_commit_skips_committed_entry() {
+    let test = Test::new(Layout::static_peers(3));
+    test.truncate(1);
+    sleep(3 * ROUND_TRIP);
+    let before = counted(EARLY_COMMIT);
+    test.cluster.inject(SlowDisk(test.leader, OBSERVED_FOR));
+    test.truncate(2);
+    sleep(4 * OBSERVED_FOR);
+    if counted(EARLY_COMMIT) > before {
+        fail!("early commit: of a committed entry");
+    }
+    test.cluster.finish();
 }
 
 /// No node takes part in an early commit unless the round trip exceeds its flush.
