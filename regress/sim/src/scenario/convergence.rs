@@ -18,7 +18,6 @@ use super::cluster::{Cluster, CONVERGENCE_BOUND};
 use super::membership::role_in_effect;
 use super::node::{Attempt, Node, Phase, State};
 use crate::host::Fatal;
-use crate::kernel::disk;
 use crate::report::count;
 use crate::{coverage, digests};
 use common::ctl::{CtlRep, CtlReq, MemberRole};
@@ -115,8 +114,7 @@ impl Cluster {
                 fail!("damage without a fault: host {}: {line}", node.index());
             }
             for fatal in node.host.take_fatals() {
-                let has_quarantined_log = !disk::usage(node.index(), "wal.bad").is_empty();
-                match explanation(node.state(), has_quarantined_log, &fatal) {
+                match explanation(node.state(), &fatal) {
                     Some(fault) => count(&format!("exit: {fault}")),
                     None => fail!("fatal: host {}: {}", node.index(), fatal.message),
                 }
@@ -125,11 +123,10 @@ impl Cluster {
     }
 }
 
-fn explanation(state: State, has_quarantined_log: bool, fatal: &Fatal) -> Option<&'static str> {
+fn explanation(state: State, fatal: &Fatal) -> Option<&'static str> {
     let has = |text| fatal.message.contains(text);
     // A running node must wait for space instead ("Disk full" in dfs-repair(7)).
-    // A quarantined log may be the last copy, so it keeps its space even if the new log lacks some.
-    let may_lack_space = fatal.is_at_startup && (state.had_full_disk || has_quarantined_log);
+    let may_lack_space = state.had_full_disk && fatal.is_at_startup;
     if state.had_io_error && has("Input/output error") {
         Some("I/O error")
     } else if may_lack_space && (has("No space left") || has("a new node needs")) {
