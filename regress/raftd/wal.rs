@@ -41,6 +41,7 @@ use std::time::{Duration, Instant};
 
 mod dir;
 mod wal_invalid;
+mod wal_spares;
 
 /// An idle time that no test reaches, so that no standalone mark is written.
 const NEVER: Duration = Duration::from_secs(3600);

@@ -75,6 +75,7 @@ impl Markers {
         let resync = resync.map_err(at(dir))?;
         let mut rejoin_id = quarantine::load(dir).map_err(at(&dir.join("forgot")))?;
         if rejoin_id.is_some() {
+            quarantine::remove_spares(dir);
             quarantine::make(dir).map_err(at(dir))?;
         }
         let has_state = matches!(resync, None | Some(Resync::Upto(_)));
@@ -126,6 +127,7 @@ impl Markers {
                 self.database = DatabaseHealth::Good;
             }
         }
+        quarantine::remove_spares(&self.dir);
         self.rejoin_id = Some(store).filter(|store| *store != self.identity.store);
         self.lost_state = true;
         self.resync = Some(Resync::Begun);

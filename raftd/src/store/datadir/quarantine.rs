@@ -27,7 +27,7 @@ use super::known_peers::StoreId;
 use crate::env::file;
 use crate::env::file::fs::{remove_dir_all, remove_file, rename};
 use crate::env::random::random_u64;
-use crate::store::wal::remove_spares;
+use crate::store::wal;
 use crate::util::ignore_missing;
 use common::log_warn;
 use std::io;
@@ -56,18 +56,20 @@ pub fn begin(dir: &Path) -> io::Result<StoreId> {
 pub fn set_aside(dir: &Path, part: &str) -> io::Result<()> {
     let is = dir.join(part);
     let bad = dir.join(format!("{part}.bad"));
-    if part == "wal" {
-        // On a full disk the new log needs the space of the spares.
-        if let Err(e) = remove_spares(&is) {
-            log_warn!(e, "wal: cannot remove spare segments");
-        }
-    }
     if bad.exists() {
         ignore_missing(remove_dir_all(&is))?;
     } else if is.exists() {
         rename(&is, &bad)?;
     }
     make(dir)
+}
+
+/// Frees the spare segments of the quarantined log: on a full disk the new log needs their space.
+/// This must follow `set_aside`, because the loss of a corrupt spare can make the log valid again.
+pub fn remove_spares(dir: &Path) {
+    if let Err(e) = ignore_missing(wal::remove_spares(&dir.join("wal.bad"))) {
+        log_warn!(e, "wal: cannot remove spare segments");
+    }
 }
 
 /// Creates the subdirectories that an interrupted `set_aside` has left missing.

@@ -80,7 +80,7 @@ mod segment;
 
 pub use reader::{EntryPos, ScrubPos};
 pub use record::{Kind, SegmentId, ENTRY_MAX};
-pub use recovery::remove_spares;
+pub use scan::remove_spares;
 pub use segment::Segment;
 
 use super::account::Account;

@@ -42,7 +42,6 @@ use crate::env::random::random_u64;
 use crate::store::indirect::{IndirectRange, IndirectRanges, IndirectWrites};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 
 /// A segment that is part of the log.
@@ -154,27 +153,6 @@ pub(super) fn recover(
         Some(newest) => recovery.reopen(newest),
         None => recovery.create(),
     }
-}
-
-/// Removes the unused segments at the end of a damaged log, to free space for a new log.  A used
-/// one has a first (base) record, or a durability marker that proves it had one.
-pub fn remove_spares(dir: &Path) -> io::Result<()> {
-    let pool = SegmentPool::new(dir, 0)?;
-    for (id, found) in pool.list()?.into_iter().rev() {
-        let is_used = match found {
-            SegmentFile::Segment(segment) => {
-                SegmentCursor::new(&segment).base()?.is_some()
-                    || marked_beyond(&segment, SEGMENT_HEADER)?
-            }
-            SegmentFile::Free => false,
-            SegmentFile::Bad => true,
-        };
-        if is_used {
-            break;
-        }
-        pool.remove(id)?;
-    }
-    Ok(())
 }
 
 impl Recovery<'_> {

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Reads what is left of a damaged log, without changing it.
+//! Reads what is left of a damaged log, without changing its records.
 //!
 //! Where recovery.rs would fail, the scan continues with the next record that has the segment's
 //! salt and a valid checksum.  One flipped bit in a header is corrected, so that a damaged record
@@ -20,10 +20,10 @@
 //! are a torn tail, not damage, unless the file is too short or unreadable there.
 
 use super::record::{Base, Kind, Mark, RecordHeader, SegmentId, HEADER_LEN, SEGMENT_HEADER};
-use super::segment::decode_header;
-use crate::env::file::fs::{read_dir, File};
+use super::segment::{decode_header, NEW};
+use crate::env::file::fs::{read_dir, remove_file, File};
 use crate::env::file::{is_unreadable, read_full};
-use crate::util::ByteReader;
+use crate::util::{ignore_missing, ByteReader};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
@@ -55,13 +55,7 @@ pub fn scan(
     dir: &Path,
     mut each: impl FnMut(SegmentId, u64, ScanItem<'_>),
 ) -> io::Result<Vec<SegmentId>> {
-    let mut ids = Vec::new();
-    for entry in read_dir(dir)? {
-        let name = entry?.file_name();
-        let id = name.to_str().and_then(|name| name.parse().ok());
-        ids.extend(id.map(SegmentId).filter(|id| *name == *id.to_string()));
-    }
-    ids.sort();
+    let ids = list(dir)?;
     let path = |id: SegmentId| dir.join(id.to_string());
     let mut ends = BTreeMap::new();
     for id in &ids {
@@ -105,6 +99,44 @@ pub fn scan(
         }
     }
     Ok(unused)
+}
+
+/// Removes the spare segments at the end of a damaged log, to free space for a new log.
+///
+/// Segments are used in the order of their IDs, so a file that is too damaged to tell is a spare if
+/// an older one is.  Otherwise it may be the last copy of an entry, and keeps its space.
+pub fn remove_spares(dir: &Path) -> io::Result<()> {
+    ignore_missing(remove_file(dir.join(NEW)))?;
+    // Newest first, so that a crash cannot leave a damaged spare without the one that proves it.
+    let mut newer = Vec::new();
+    for id in list(dir)?.into_iter().rev() {
+        let path = dir.join(id.to_string());
+        let (bytes, unreadable) = read(&path, SEGMENT_MAX)?;
+        if salt(&bytes, id).is_some_and(|salt| !items(&bytes, id, salt, None).is_empty()) {
+            break;
+        }
+        match header(&bytes) {
+            // It was being recycled, which proves nothing about newer files.
+            Some((named, ..)) if named != id => remove_file(path)?,
+            Some((.., size)) if bytes.len() as u64 >= size && unreadable.is_none() => {
+                newer.drain(..).chain([path]).try_for_each(remove_file)?;
+            }
+            _ => newer.push(path),
+        }
+    }
+    Ok(())
+}
+
+/// The IDs of the segment files, in ascending order.
+fn list(dir: &Path) -> io::Result<Vec<SegmentId>> {
+    let mut ids = Vec::new();
+    for entry in read_dir(dir)? {
+        let name = entry?.file_name();
+        let id = name.to_str().and_then(|name| name.parse().ok());
+        ids.extend(id.map(SegmentId).filter(|id| *name == *id.to_string()));
+    }
+    ids.sort();
+    Ok(ids)
 }
 
 /// Where the body of the record at that offset begins.

@@ -63,7 +63,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Segments that are kept open for readers.  A lagging peer reads them one after another.
 const READ_OPEN: usize = 12;
 /// The name of a segment file while it is being created.
-const NEW: &str = "new";
+pub(super) const NEW: &str = "new";
 
 /// One file of the log.
 pub struct Segment {

@@ -53,6 +53,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     damaged_records_of_founder,
     damaged_records_on_full_disk,
     damaged_log_on_full_disk,
+    damaged_spares_on_full_disk,
     zero_page_size,
     corrupt_free_list,
     stop_on_slow_disk,
@@ -149,6 +150,29 @@ fn damaged_log_on_full_disk() {
     if let Some(fatal) = cluster.node(host).host.take_fatals().pop() {
         fail!("fatal: host {host}: {}", fatal.message);
     }
+    cluster.finish();
+}
+
+/// The spare segments of a corrupt log make room for the new log, even if they are corrupt too.
+fn damaged_spares_on_full_disk() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let host = cluster.leader() % 3 + 1;
+    let stop = cluster.inject(Down(host, Stop));
+    for name in disk::usage(host, "wal").keys() {
+        let path = data_directory(host).join(name);
+        let mut bytes = fs::read(&path).expect("segment");
+        if bytes.starts_with(b"dfsdwal1") {
+            bytes[range(0..=35) as usize] ^= 1;
+            fs::write(path, bytes).expect("segment");
+        }
+    }
+    let node = cluster.node(host);
+    node.edit().had_damage = true;
+    // Less than the smallest segment.
+    let full = cluster.inject(FullDisk(host, 64 << 10));
+    cluster.heal(stop);
+    await_that("rejoin", || has_rejoined_since(host, Duration::ZERO));
+    cluster.heal(full);
     cluster.finish();
 }
 
