@@ -140,7 +140,7 @@ fn umount(point: &Path, flags: MntFlags) -> nix::Result<()> {
 /// with 0 or the errno: EBUSY if the mount is in use.  The caller must be single-threaded.
 #[cfg(not(target_os = "openbsd"))]
 pub fn spawn_unmount(point: &Path) -> io::Result<libc::pid_t> {
-    // Where dead mounts stay there is no later attempt, so this one is forced, as on OpenBSD.
+    // Where dead mounts stay there is no later attempt, so this one takes a busy mount too.
     let flags = if detaches_dead() {
         MntFlags::empty()
     } else {

@@ -297,8 +297,10 @@ impl Account {
         self.state.lock().frozen = Period::default();
     }
 
-    /// Runs the `commit` of a checkpoint, and notes whether that exhausts the disk.  The database
-    /// may grow into all the space that apply leaves.
+    /// Runs the `commit` of a checkpoint, in which the database may grow into all the space that
+    /// apply leaves.  Writes fail meanwhile, so the database counts as the cause of an exhausted
+    /// disk from the start of the commit, and until a commit ends with space left.  If another
+    /// program is the cause, the log gives up spare segments in vain, and the alarm is delayed.
     pub(super) fn watch_commit<T>(
         &self,
         measure: impl Fn() -> io::Result<Disk>,

@@ -78,7 +78,7 @@ struct Grant {
 pub enum Cause {
     /// The node keeps its cache part, and the contents that it checks itself.
     Proposal(NodeId),
-    /// The node keeps its whole lease, because the proposal will be checked too.
+    /// Nothing enters the node's write set, because its proposal will be checked too.
     Announcement(NodeId),
     /// A leadership transfer, which exempts no node.
     Transfer,

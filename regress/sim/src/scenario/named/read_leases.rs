@@ -426,8 +426,9 @@ fn slow_changes_keep_own_lease() {
         let op = rename(test.dir, name, "new");
         test.time_change(host, Kernel::OpenBsd, &[name, "new"], op)
     });
-    if samples.iter().all(|[_, change]| *change < FAR * 3 / 2) {
-        fail!("scenario: no rename has waited for the third node: {samples:?}");
+    let announced = samples.iter().filter(|[_, change]| *change > ms(250));
+    if announced.count() <= names.len() / 2 {
+        fail!("scenario: too few renames have waited for the third node: {samples:?}");
     }
     let lookups = samples.map(|[reads, _]| [reads, Duration::ZERO]);
     check_trips("lookups between slow renames", FAR, &lookups, 0);
