@@ -118,7 +118,7 @@ named 2 before- && fail "$before is left"
 equal "$top" "$(mnt 2)"
 has_quota /www
 
-# As dfs-backup(7) says, tar keeps an extended attribute that an increment removes from a directory.
+# tar keeps an extended attribute that an increment removes from a directory.
 step 1 "tar -xOf"
 setfattr -x user.dir backup/files/www.old/xattrs/dir || fail "setfattr"
 equal -i own "$top" backup/files
