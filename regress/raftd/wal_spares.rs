@@ -61,6 +61,8 @@ fn expect_kept(log: &Image, damaged: &[(u64, Damage)], newest: u64) {
     files.retain(|file, _| *file <= name(newest));
     let kept = image(&dir.0);
     assert!(kept == files, "{:?}", kept.keys());
+    // `image` omits the file that is being created.
+    assert!(!dir.0.join("new").exists());
 }
 
 #[test]

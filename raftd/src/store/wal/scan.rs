@@ -116,9 +116,11 @@ pub fn remove_spares(dir: &Path) -> io::Result<()> {
             break;
         }
         match header(&bytes) {
+            // The error may be transient, and hide entries.
+            _ if unreadable.is_some() => {}
             // It was being recycled, which proves nothing about newer files.
             Some((named, ..)) if named != id => remove_file(path)?,
-            Some((.., size)) if bytes.len() as u64 >= size && unreadable.is_none() => {
+            Some((.., size)) if bytes.len() as u64 >= size => {
                 newer.drain(..).chain([path]).try_for_each(remove_file)?;
             }
             _ => newer.push(path),
