@@ -137,7 +137,8 @@ fn umount(point: &Path, flags: MntFlags) -> nix::Result<()> {
 }
 
 /// Forks a helper that unmounts `point`, which can block as long as fused does.  The helper exits
-/// with 0 or the errno: EBUSY if the mount is in use.  The caller must be single-threaded.
+/// with 0 or the errno.  Where dead mounts are detached, a mount in use gives EBUSY.  The caller
+/// must be single-threaded.
 #[cfg(not(target_os = "openbsd"))]
 pub fn spawn_unmount(point: &Path) -> io::Result<libc::pid_t> {
     // Where dead mounts stay there is no later attempt, so this one takes a busy mount too.
