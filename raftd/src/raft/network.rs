@@ -286,13 +286,16 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
     }
 
     /// Sends `req`, less the payloads that the follower has, and adds it to the appends in flight.
-    async fn send(&mut self, req: Append) -> io::Result<()> {
+    async fn send(&mut self, mut req: Append) -> io::Result<()> {
+        let log = self.net.leases.peers.me.store.log();
         // A log that was out of space may have purged entries behind openraft's back.  They read as
         // none, and openraft would ask for them forever unless this stream ends.
-        if req.entries.is_empty() && req.prev_log_id < self.net.leases.peers.me.store.log().purged()
-        {
+        if req.entries.is_empty() && req.prev_log_id < log.purged() {
             return Err(io::Error::other("entries purged"));
         }
+        // openraft omits the commits of earlier leaders until this one has committed an entry.  That
+        // may need this follower, whose disk would fill with entries that it cannot apply or purge.
+        req.leader_commit = req.leader_commit.max(log.committed_under(&req.vote));
         let own = self.own_entries(&req);
         let at = Instant::now();
         let bytes = payload_bytes(&req, &own);

@@ -266,6 +266,14 @@ impl LogStore {
         self.shared.lock().committed.map_or(0, |id| id.index)
     }
 
+    /// The last entry that is known to be committed, if `leader` still has this node's vote.  An
+    /// entry that a later leader has committed need not be in the log that `leader` replicates.
+    pub fn committed_under(&self, leader: &Vote) -> Option<LogId> {
+        let log_index = self.shared.lock();
+        let is_current = log_index.vote.as_ref() == Some(leader);
+        log_index.committed.filter(|_| is_current)
+    }
+
     pub fn purged(&self) -> Option<LogId> {
         self.shared.lock().purged
     }

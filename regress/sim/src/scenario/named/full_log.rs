@@ -46,6 +46,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     log_ahead_of_blocked_sync,
     crash_with_full_log,
     crashes_during_catch_up,
+    catch_up_from_restarted_leader,
     overwrite_needs_space_of_log,
 ];
 
@@ -197,6 +198,11 @@ fn catch_up(meanwhile: fn(&Cluster)) {
     cluster.inject(SlowFiles(3, FileSet(u64::MAX), ms(50)));
     cluster.heal(down);
     meanwhile(&cluster);
+    expect_caught_up(&cluster);
+    cluster.finish();
+}
+
+fn expect_caught_up(cluster: &Cluster) {
     cluster.retry("catch-up", || {
         if cluster.node(3).is_current() {
             Ok(())
@@ -204,6 +210,20 @@ fn catch_up(meanwhile: fn(&Cluster)) {
             Err("host 3 is behind".into())
         }
     });
+}
+
+/// A restarted leader can commit nothing until its only follower has received more entries than the
+/// follower's disk holds.  The follower applies and purges those that were committed earlier.
+fn catch_up_from_restarted_leader() {
+    let cluster = without_log_limit(Layout::static_peers(3));
+    let file = TestFile::create(&cluster, "file");
+    let size = make_smallest(3);
+    let down = cluster.inject(Down(3, Stop));
+    overwrite(&cluster, &file, size.bytes / 2, PAUSE_MAX);
+    cluster.inject(Down(2, Kill));
+    cluster.heal(cluster.inject(Down(1, Kill)));
+    cluster.heal(down);
+    expect_caught_up(&cluster);
     cluster.finish();
 }
 
