@@ -293,8 +293,9 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
         if req.entries.is_empty() && req.prev_log_id < log.purged() {
             return Err(io::Error::other("entries purged"));
         }
-        // openraft omits the commits of earlier leaders until this one has committed an entry.  That
-        // may need this follower, whose disk would fill with entries that it cannot apply or purge.
+        // Until a new leader has committed an entry of its own term, openraft omits what earlier
+        // leaders have committed.  That first commit may need this follower, whose disk would
+        // meanwhile fill with entries that it can neither apply nor purge.
         req.leader_commit = req.leader_commit.max(log.committed_under(&req.vote));
         let own = self.own_entries(&req);
         let at = Instant::now();
