@@ -308,6 +308,26 @@ def mount_point_changed_while_the_notifier_is_stuck():
         subprocess.check_call(["umount", f"{here}/covered/d/m"])
 
 
+def replaced_before_a_restart():
+    """No stat fails with ESTALE, although the notifier is stuck.
+
+    The new fused inherits each name twice: as removed and as present."""
+    names = [f"d/{n}" for n in range(20)]
+    top = make_tree("inherited", names)
+    page, stuck = map_pages("inherited", third), os.open("d", os.O_RDONLY, dir_fd=top)
+    for name in names:
+        os.unlink(name, dir_fd=top)
+        mkfile(f"{here}/inherited/{name}")
+    cache(node, top, names)
+    with ThreadPoolExecutor(1) as pool, frozen_fused(third):
+        listing, old = begin_listing(pool, stuck, page), pid_of("fused")
+        subprocess.check_output(dfsctl(node, "restart"))
+        eventually(lambda: not Path(f"/proc/{old}").exists(), "the old fused remains")
+        stat_all(top, names)
+        check(not listing.future.done(), "the listing has released the lock")
+    listing.future.result()
+
+
 def listing_renews_the_attributes_of_new_files():
     attempts, count = itertools.count(), 20
 
@@ -430,6 +450,7 @@ if KERNEL >= (6, 2):
     replaced_during_a_slow_listing("unchanged", is_written=False)
     replaced_during_a_slow_listing("written", is_written=True)
     mount_point_changed_while_the_notifier_is_stuck()
+    replaced_before_a_restart()
     listing_renews_the_attributes_of_new_files()
 root_without_group_permissions_is_cached()
 recalled_without_a_wait()

@@ -135,7 +135,7 @@ impl Ops {
                 return ops.reply_found(lookup, attr, as_of);
             }
             let dentry = names.dentries.get(at.parent, at.name);
-            let is_revalidation = state.names.gates.stale_target(at).is_some();
+            let is_revalidation = state.names.gates.needs_revalidation(at);
             let mut entry = EntryOut::from(state.prepare_lookup_attr(attr, as_of));
             if has_mounts && dentry.is_some_and(|it| it.is_stale) {
                 entry.entry_ttl = Ttl::after(SHORT_TTL);

@@ -220,6 +220,13 @@ impl Gates {
         !self.revalidating.is_zero()
     }
 
+    /// Whether the name `at` is stale and no reply has corrected it.  Unlike `stale_target`, this
+    /// includes a name whose inode is unknown.
+    pub(in crate::ops::names) fn needs_revalidation(&mut self, at: Dentry) -> bool {
+        let stale = self.names.stale(&owned_name(at));
+        stale.is_some_and(|stale| !stale.is_corrected)
+    }
+
     /// The inode that the stale name `at` had, with which a LOOKUP by the lookup process is
     /// answered.  None if the name is not stale or already corrected, or if its inode is unknown,
     /// for which the root stands.
