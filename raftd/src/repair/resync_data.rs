@@ -337,8 +337,24 @@ impl<'a> DataTransfer<'a> {
                     self.sync();
                 }
             }
+            self.remove_orphaned_checksums(dir, next_copy)?;
         }
         self.sync();
+        Ok(())
+    }
+
+    /// Queues the checksum files that have neither an inode nor a backing file for unlinking.  A
+    /// crash can leave one, since the two files are not created or unlinked atomically.  The replay
+    /// rewrites those from `next_copy` on.
+    fn remove_orphaned_checksums(&mut self, dir: u8, next_copy: InodeNo) -> io::Result<()> {
+        let data = self.store.data();
+        for ino in data.checksummed(dir)? {
+            let ino = ino?;
+            let inode = file::get(&self.new.read(), ino).map_err(io::Error::other)?;
+            if inode.is_none() && ino < next_copy && !data.exists(ino) {
+                self.dead.extend(data.forget(ino));
+            }
+        }
         Ok(())
     }
 

@@ -33,7 +33,7 @@ mod sync;
 
 pub use self::sync::Unregistered;
 
-use super::data_path::{backing_path, checksum_file, dir_of};
+use super::data_path::{backing_path, checksum_file, dir_of, CHECKSUM_SUFFIX};
 use super::indirect::{FileGuard, IndirectWrites};
 use crate::env::file::fs::{self, File, OpenOptions};
 use crate::env::file::{
@@ -513,11 +513,26 @@ impl Data {
 
     /// The inodes that have a backing file in one of the 256 subdirectories.
     pub fn inodes(&self, dir: u8) -> io::Result<impl Iterator<Item = io::Result<InodeNo>>> {
+        self.list(dir, "")
+    }
+
+    /// The inodes that have a checksum file in one of the 256 subdirectories.
+    pub fn checksummed(&self, dir: u8) -> io::Result<impl Iterator<Item = io::Result<InodeNo>>> {
+        self.list(dir, CHECKSUM_SUFFIX)
+    }
+
+    /// The inodes of the files in a subdirectory whose names are a number and `suffix`.
+    fn list(
+        &self,
+        dir: u8,
+        suffix: &'static str,
+    ) -> io::Result<impl Iterator<Item = io::Result<InodeNo>>> {
         let files = fs::read_dir(self.subdir(dir))?;
-        Ok(files.filter_map(|file| match file {
+        Ok(files.filter_map(move |file| match file {
             Ok(file) => {
-                let ino = u64::from_str_radix(file.file_name().to_str()?, 16).ok()?;
-                Some(Ok(InodeNo(ino)))
+                let name = file.file_name();
+                let number = name.to_str()?.strip_suffix(suffix)?;
+                Some(Ok(InodeNo(u64::from_str_radix(number, 16).ok()?)))
             }
             Err(e) => Some(Err(e)),
         }))

@@ -26,6 +26,7 @@ use common::fs::InodeNo;
 use std::path::{Path, PathBuf};
 
 pub(super) const NEW_COPY: &str = "new";
+pub(super) const CHECKSUM_SUFFIX: &str = ".sums";
 
 /// This bit, which no inode number has, selects the inode's checksum file.
 const CHECKSUM_BIT: u64 = 1 << 63;
@@ -39,7 +40,7 @@ pub(super) fn checksum_file(ino: InodeNo) -> InodeNo {
 /// The path of a backing file or checksum file.  `dir` is the data/ directory.
 pub(super) fn backing_path(dir: &Path, ino: InodeNo) -> PathBuf {
     let is_data = ino.0 & CHECKSUM_BIT == 0;
-    let kind = if is_data { "" } else { ".sums" };
+    let kind = if is_data { "" } else { CHECKSUM_SUFFIX };
     let sub = dir_of(ino);
     let ino = ino.0 & !CHECKSUM_BIT;
     dir.join(format!("{sub:02x}/{ino:x}{kind}"))

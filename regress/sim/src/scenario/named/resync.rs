@@ -14,8 +14,8 @@
 
 //! Scripted tests of resyncs, and of the snapshot data that a node must fetch after one.
 
-use super::test_file::{await_that, data_directory, schedule_resync, stop_with_uncommitted_entry};
-use super::test_file::{suspend_read_leases, TestFile, BYTE};
+use super::test_file::{await_that, call, data_directory, schedule_resync};
+use super::test_file::{stop_with_uncommitted_entry, suspend_read_leases, TestFile, BYTE};
 use super::Scenario;
 use crate::coverage::damage_report;
 use crate::kernel::now;
@@ -28,6 +28,8 @@ use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
 use common::checksum::{BAD, UNVERIFIED};
 use common::ctl::CtlReq;
+use common::fs::InodeNo;
+use common::msg::FsOp;
 use raftd::metrics::{REPAIRS, RESYNCS_SERVED};
 use std::fs;
 use std::thread::{scope, sleep};
@@ -41,6 +43,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     verify_while_fetching_copies,
     power_loss_after_repeated_resync,
     missing_file_in_repeated_resync,
+    orphaned_checksum_file,
     lagging_source_after_interrupted_resync,
     lagging_source_after_power_loss,
     lagging_source_after_complete_resync,
@@ -178,6 +181,26 @@ fn missing_file_in_repeated_resync() {
     if REPAIRS.get() > 0 {
         fail!("resync: complete without the missing file");
     }
+    cluster.finish();
+}
+
+/// A resync removes the checksum file of a removed inode, even if its backing file is missing.
+fn orphaned_checksum_file() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let file = TestFile::create(&cluster, "file");
+    let leader = cluster.leader();
+    let host = leader % 3 + 1;
+    let has_checksum_file = |host| file.path(host, ".sums").exists();
+    let stop = cluster.inject(Down(host, Stop));
+    fs::remove_file(file.damage(host, "")).expect("backing file");
+    let parent = InodeNo::ROOT;
+    let name = "file".into();
+    call(&cluster, leader, FsOp::Unlink { parent, name }, Vec::new()).expect("unlink");
+    let is_left_only_on_host = || (1..=3).all(|n| has_checksum_file(n) == (n == host));
+    await_that("removal on the sources", is_left_only_on_host);
+    schedule_resync(host);
+    cluster.heal(stop);
+    await_that("removal by the resync", || !has_checksum_file(host));
     cluster.finish();
 }
 
