@@ -65,9 +65,9 @@ def backing_file(node, name):
     return f"{db(node)}/data/{ino % 256:02x}/{ino:x}"
 
 
-def corrupt(path):
+def corrupt(path, offset=9000):
     with open(path, "r+b") as file:
-        file.seek(9000)
+        file.seek(offset)
         file.write(b"corrupted")
 
 
@@ -179,7 +179,8 @@ def block_without_checksum():
     name = fill(1, MIB)
     path = backing_file(3, name)
     ctl("stop", 3)
-    corrupt(path)
+    # The checksums of the first blocks are in the metadata, so node 3 would repair those itself.
+    corrupt(path, MIB // 2)
     os.unlink(f"{path}.sums")
     ctl("start", 3)
     ctl("wait", 3)
