@@ -37,8 +37,9 @@ USERS = {"node1": "anna", "node2": "bert", "node3": "carl"}
 # Seconds between requests.  Mail is accepted faster than a slow machine can deliver it.
 PAUSE = 2.0
 MAIL_PAUSE = 5.0
-# The default, less a margin for the granularity of timers.
+# The defaults, less a margin for the granularity of timers.
 MOUNT_TIMEOUT = 29.0
+LOCK_LEASE = 9.0
 
 
 def repeat(name: str, action: Callable[[str], object]) -> NoReturn:
@@ -99,16 +100,23 @@ def write_back(directory: int) -> NoReturn:
 def writer() -> None:
     directory = os.open("/dfs/db", os.O_RDONLY)
     threading.Thread(target=write_back, args=(directory,), daemon=True).start()
-    database = sqlite3.connect(f"/dfs/db/{NODE}.db", isolation_level=None)
+    path = f"/dfs/db/{NODE}.db"
+    database = sqlite3.connect(path, isolation_level=None)
 
     def insert(key: str) -> None:
+        nonlocal database
         start = time.monotonic()
         try:
             database.execute("INSERT INTO rows VALUES (?)", (key,))
         except sqlite3.Error as error:
+            duration = time.monotonic() - start
             # A transaction that times out fails its connection.  The drop-in restarts the service.
-            if time.monotonic() - start >= MOUNT_TIMEOUT:
+            if duration >= MOUNT_TIMEOUT:
                 sys.exit(f"writer: timed out: {error!r}")
+            # A transaction that outlasts the lease can lose its lock; dfs-posix(7) says to reopen.
+            if duration >= LOCK_LEASE and error.sqlite_errorname.startswith("SQLITE_IOERR"):
+                database.close()
+                database = sqlite3.connect(path, isolation_level=None)
             raise
 
     repeat("writer", insert)
