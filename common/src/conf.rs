@@ -331,7 +331,7 @@ mod tests {
             }],
             hooks: Vec::new(),
         };
-        let bytes = postcard::to_stdvec(&conf).unwrap();
+        let bytes = postcard::to_vec(&conf).unwrap();
         assert_eq!(postcard::from_bytes::<Conf>(&bytes).unwrap(), conf);
     }
 }

@@ -40,6 +40,7 @@ mod writer;
 pub use reader::{ImsgReader, ReadStatus};
 pub use writer::ImsgWriter;
 
+use crate::encoding::{DecodeError, EncodeError};
 use serde::{de::DeserializeOwned, Serialize};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
@@ -160,8 +161,10 @@ pub enum ImsgError {
     Length { len: usize, max: usize },
     /// The frame belongs to another channel or direction.
     Type { got: u32, want: u32 },
-    /// The message does not decode (or, when sending, encode).
-    Payload(postcard::Error),
+    /// A received message does not decode.
+    Payload(DecodeError),
+    /// A message to be sent does not encode.
+    Encode(EncodeError),
     /// More or fewer bytes follow the message than it announces.
     Bulk {
         name: &'static str,
@@ -194,7 +197,8 @@ impl fmt::Display for ImsgError {
                 write!(f, "imsg: length {len}, not in {IMSG_HEADER_SIZE} to {max}")
             }
             ImsgError::Type { got, want } => write!(f, "imsg: type {got}, expected {want}"),
-            ImsgError::Payload(err) => write!(f, "imsg: payload: {err}"),
+            ImsgError::Payload(err) => write!(f, "imsg: payload: {err:?}"),
+            ImsgError::Encode(err) => write!(f, "imsg: cannot encode: {err:?}"),
             ImsgError::Bulk { name, got, want } => {
                 write!(f, "{name}: {got} bytes after the message, expected {want}")
             }

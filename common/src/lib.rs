@@ -21,6 +21,7 @@
 //! | `msg`                 | messages between dfsd, raftd and fused                      |
 //! | `ctl`                 | messages on the control socket                              |
 //! | `imsg`                | framing and descriptor passing for both, as in imsg_init(3) |
+//! | `encoding`            | the errors of postcard                                      |
 //! | `conf`                | the parsed configuration, its defaults and limits           |
 //! | `timing`              | the times on which all nodes must agree                     |
 //! | `hook`                | the configuration of hooks; messages of the hook processes  |
@@ -67,6 +68,7 @@ pub mod conf;
 pub mod ctl;
 pub mod early_reply;
 pub mod edit;
+pub mod encoding;
 pub mod fs;
 pub mod getopt;
 pub mod histogram;

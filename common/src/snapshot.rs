@@ -205,8 +205,9 @@ pub struct TreeQuota {
 /// Encodes a `TreePage` or a list of `TreeQuota` as the bulk bytes of a reply.
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, FsError> {
     // A buffer that grows would copy the file data in a page several times.
-    let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
-    let encoded = size.and_then(|size| postcard::to_io(value, Vec::with_capacity(size)));
+    let size = postcard::serialized_size(value);
+    let encoded =
+        size.and_then(|size| postcard::serialize_with_flavor(value, Vec::with_capacity(size)));
     encoded.map_err(|_| FsError::Io)
 }
 

@@ -99,7 +99,7 @@ async fn check_frame(samples: &mut Samples, session: &mut Session, mut conn: Con
     };
     let id = RequestId(0x0a0b);
     let msg = PeerMsg::Propose(vec![proposal("ab"), proposal("c")]);
-    let mut frame = vec![0; 12 + postcard::to_stdvec(&msg).unwrap().len() + 3];
+    let mut frame = vec![0; 12 + postcard::to_vec(&msg).unwrap().len() + 3];
     conn.writer.write(id, msg).await.unwrap();
     session.stream.read_exact(&mut frame).await.unwrap();
     samples.check_bytes("frame with payloads", &frame);

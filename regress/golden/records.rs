@@ -375,7 +375,7 @@ fn delegations(log: &mut Log, s: SessionId) {
         }
     };
     let hold = log.by(s, Op::AcquireGlobal);
-    let op = postcard::to_stdvec(&create(ROOT, "early")).unwrap();
+    let op = postcard::to_vec(&create(ROOT, "early")).unwrap();
     let time = Time { sec: 9, nsec: 9 };
     log.by(
         s,
@@ -387,7 +387,7 @@ fn delegations(log: &mut Log, s: SessionId) {
     );
     let append = || write(log.lookup(ROOT, "early"), WriteAt::End);
     let op = batch(log, hold, vec![(append(), b"ab"), (append(), b"c")]);
-    let bytes = postcard::to_stdvec(&op).unwrap();
+    let bytes = postcard::to_vec(&op).unwrap();
     log.samples.check_bytes("items of a batch", &bytes);
     log.entry(Some(s), op, b"abc");
     log.by(s, Op::ReleaseDelegation { session: s });

@@ -49,10 +49,10 @@ impl Types {
         let mut reachable = Vec::new();
         while let Some(plan) = plans.pop() {
             let (value, trace) = sample::<T>(&plan).expect(&plan);
-            let bytes = postcard::to_stdvec(&value).expect(&plan);
+            let bytes = postcard::to_vec(&value).expect(&plan);
             let (decoded, rest) = postcard::take_from_bytes::<T>(&bytes).expect(&plan);
             assert!(rest.is_empty(), "{plan}: not decoded whole");
-            assert_eq!(postcard::to_stdvec(&decoded).expect(&plan), bytes, "{plan}");
+            assert_eq!(postcard::to_vec(&decoded).expect(&plan), bytes, "{plan}");
             let line = format!("{} {}", hex(&bytes), trace.layout);
             self.samples.check(&plan, line.trim_end());
             for variant in trace.variants {

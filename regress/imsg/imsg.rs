@@ -117,7 +117,7 @@ fn version() -> Vec<u8> {
 }
 
 fn up(msg: &Up) -> Vec<u8> {
-    postcard::to_stdvec(msg).unwrap()
+    postcard::to_vec(msg).unwrap()
 }
 
 /// Returns what the parent receives from these bytes followed by end of file.

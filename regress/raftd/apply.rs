@@ -1177,7 +1177,7 @@ fn set_id_bits_after_a_change() {
 #[test]
 fn kill_priv_of_older_logs() {
     for (old, new) in [(false, KillPriv::No), (true, KillPriv::Program)] {
-        let bytes = postcard::to_stdvec(&old).unwrap();
+        let bytes = postcard::to_vec(&old).unwrap();
         assert_eq!(postcard::from_bytes::<KillPriv>(&bytes), Ok(new));
     }
 }

@@ -56,7 +56,7 @@ openraft::declare_raft_types!(
 type C = SuiteConfig;
 
 fn convert<A: Serialize, B: DeserializeOwned>(value: &A) -> B {
-    postcard::from_bytes(&postcard::to_stdvec(value).unwrap()).unwrap()
+    postcard::from_bytes(&postcard::to_vec(value).unwrap()).unwrap()
 }
 
 struct Store(LogStore);

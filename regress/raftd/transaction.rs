@@ -355,7 +355,7 @@ fn an_rmdir_under_a_delegation_widens_the_cache_scope() {
     let dir = t.make(mkdir(ROOT, "d"));
     let own = steps(&[rm("/d/f")]);
     for (name, want) in [("d", InodeSet::all()), ("other", InodeSet::of([dir]))] {
-        let items = postcard::to_stdvec(&(time(0), 0u32, rmdir(ROOT, name))).unwrap();
+        let items = postcard::to_vec(&(time(0), 0u32, rmdir(ROOT, name))).unwrap();
         let batch = Op::Batch {
             delegation: 1,
             items,

@@ -45,7 +45,7 @@ fn segment(kind: Kind, index: u64, body: &[u8]) -> Vec<u8> {
 #[test]
 fn the_highest_index_is_damage() {
     for index in [u64::MAX - 1, u64::MAX] {
-        let id = postcard::to_stdvec(&[1, 1, index]).unwrap();
+        let id = postcard::to_vec(&[1, 1, index]).unwrap();
         let blank = [&id[..], &[0]].concat();
         for (kind, body) in [(Kind::Purge, id), (Kind::Entry, blank)] {
             let dir = Dir::new("highest");

@@ -85,7 +85,7 @@ mod tests {
         let path = "/a".into();
         let pid = 4;
         let wait = true;
-        let request = |action| postcard::to_stdvec(&CtlReq::Lock(LockReq { key: 9, action }));
+        let request = |action| postcard::to_vec(&CtlReq::Lock(LockReq { key: 9, action }));
         let acquire = request(LockAction::Acquire { path, pid, wait });
         assert_eq!(acquire.unwrap(), [13, 9, 0, 2, b'/', b'a', 4, 1]);
         assert_eq!(request(LockAction::Renew { ino }).unwrap(), [13, 9, 1, 3]);
@@ -109,7 +109,7 @@ mod tests {
             (refusal(FsError::NoLocks), &[8, 12, 28]),
         ];
         for (reply, bytes) in replies {
-            assert_eq!(postcard::to_stdvec(&reply).unwrap(), bytes, "{reply:?}");
+            assert_eq!(postcard::to_vec(&reply).unwrap(), bytes, "{reply:?}");
         }
     }
 }

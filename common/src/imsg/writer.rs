@@ -130,7 +130,7 @@ impl<Tx: Message> ImsgWriter<Tx> {
         }
         let mut head = Vec::with_capacity(IMSG_HEADER_SIZE + 112 + spare);
         head.extend_from_slice(&[0; IMSG_HEADER_SIZE]);
-        let mut head = postcard::to_extend(msg, head).map_err(ImsgError::Payload)?;
+        let mut head = postcard::serialize_with_flavor(msg, head).map_err(ImsgError::Encode)?;
         let len = head.len().saturating_add(bulk_len);
         let max = self.max_frame;
         if len > max {

@@ -142,7 +142,7 @@ pub fn exec(
         for fd in keep {
             fcntl(fd, FcntlArg::F_SETFD(FdFlag::empty()))?;
         }
-        Ok(nix::unistd::execve(&path, &args, &environment)?)
+        nix::unistd::execve(&path, &args, &environment).map_err(io::Error::from)
     };
     let Err(e) = try_exec();
     e

@@ -18,28 +18,29 @@ use super::serial::Serial;
 use crate::ops::data::OpenOut;
 use crate::ops::interrupt::Call;
 use crate::ops::locks::LockIn;
-use crate::ops::names::{is_dot, DirentOut, EntryOut};
+use crate::ops::names::{DirentOut, EntryOut};
 use crate::ops::{AttrOut, DataReply, Dentry, FilePos, Reply};
 use crate::state::latency::Tag;
 use crate::util::EXITING;
-use common::fs::{Attr, Cred, Dirent, Fh, InodeNo, SetTime, Time, BLOCK, S_IFDIR, S_IFLNK, S_IFMT};
+use common::fs::{
+    Attr, Cred, Fh, InodeNo, SetTime, Time, BLOCK, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG,
+};
 use common::lock::{LockKind, LockRange};
 use fuser::{
-    Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyStatx, ReplyXattr, Request,
-    StatxAttr, TimeOrNow,
+    Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, LockType, Mode,
+    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyStatx,
+    ReplyXattr, Request, StatxAttr, TimeOrNow,
 };
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
+const S_IFIFO: u32 = 0o010000;
 pub(super) const S_IFCHR: u32 = 0o020000;
+const S_IFBLK: u32 = 0o060000;
+const S_IFSOCK: u32 = 0o140000;
 const NANOS: u32 = 1_000_000_000;
-/// Lock types with Linux's values.  OpenBSD sends no lock requests.
-pub(super) const F_RDLCK: i32 = 0;
-pub(super) const F_WRLCK: i32 = 1;
-pub(super) const F_UNLCK: i32 = 2;
 
 /// The caller's credentials, unless the session allows idmapped mounts (ops/cred.rs).
 pub(super) fn sent_cred(req: &Request) -> Option<Cred> {
@@ -116,12 +117,28 @@ pub(super) fn file_type(mode: u32) -> FileType {
     match mode & S_IFMT {
         S_IFDIR => FileType::Directory,
         S_IFLNK => FileType::Symlink,
-        0o010000 => FileType::NamedPipe,
+        S_IFIFO => FileType::NamedPipe,
         S_IFCHR => FileType::CharDevice,
-        0o060000 => FileType::BlockDevice,
-        0o140000 => FileType::Socket,
+        S_IFBLK => FileType::BlockDevice,
+        S_IFSOCK => FileType::Socket,
         _ => FileType::RegularFile,
     }
+}
+
+pub(super) fn type_bits(kind: FileType) -> u32 {
+    match kind {
+        FileType::Directory => S_IFDIR,
+        FileType::Symlink => S_IFLNK,
+        FileType::NamedPipe => S_IFIFO,
+        FileType::CharDevice => S_IFCHR,
+        FileType::BlockDevice => S_IFBLK,
+        FileType::Socket => S_IFSOCK,
+        FileType::RegularFile => S_IFREG,
+    }
+}
+
+pub(super) fn permissions(mode: Mode) -> u32 {
+    mode.bits().into()
 }
 
 pub(super) fn file_attr(attr: &Attr) -> FileAttr {
@@ -238,12 +255,18 @@ pub(super) fn xattr_reply(tag: Tag, size: u32, reply: ReplyXattr) -> DataReply {
     })
 }
 
-/// The arguments of a lock request, or None if `typ` is neither a read nor a write lock.
-pub(super) fn lock_in(at: FilePos, end: u64, owner: u64, pid: u32, typ: i32) -> Option<LockIn> {
+/// The arguments of a lock request, or None for an unlock.
+pub(super) fn lock_in(
+    at: FilePos,
+    end: u64,
+    owner: u64,
+    pid: u32,
+    typ: LockType,
+) -> Option<LockIn> {
     let kind = match typ {
-        F_RDLCK => LockKind::Shared,
-        F_WRLCK => LockKind::Exclusive,
-        _ => return None,
+        LockType::Read => LockKind::Shared,
+        LockType::Write => LockKind::Exclusive,
+        LockType::Unlock => return None,
     };
     let start = at.offset;
     Some(LockIn {
@@ -264,33 +287,25 @@ pub(super) fn open_flags(opened: &OpenOut) -> FopenFlags {
     flags
 }
 
-/// Whether fuser can encode the entry in a READDIRPLUS reply: it has attributes, or is "." or "..",
-/// whose attributes the kernel ignores.
-pub(super) fn has_attr(listed: &DirentOut) -> bool {
-    listed.dirent.attr.is_some() || is_dot(&listed.dirent.name)
-}
-
-/// The entry's attributes, or only its inode number and type if it has none.
-pub(super) fn dirent_attr(dirent: &Dirent) -> Attr {
-    let minimal = || Attr {
-        ino: dirent.ino,
-        mode: dirent.kind,
-        ..Attr::default()
-    };
-    dirent.attr.as_deref().cloned().unwrap_or_else(minimal)
-}
-
 /// Adds as many entries as fit in the kernel's buffer, and returns their number.
 pub(super) fn add_dirents(reply: &mut ReplyDirectoryPlus, entries: &[DirentOut]) -> usize {
     let mut sent = 0;
     for listed in entries {
         let dirent = &listed.dirent;
-        let attr = dirent_attr(dirent);
-        let generation = generation(&attr);
-        let attr = file_attr(&attr);
-        let ttl = listed.ttl.left();
+        let next = dirent.next.0;
         let name = OsStr::from_bytes(&dirent.name);
-        if reply.add(attr.ino, dirent.next.0, name, &ttl, &attr, generation) {
+        let is_full = if let Some(attr) = &dirent.attr {
+            reply.add(
+                next,
+                name,
+                &listed.ttl.left(),
+                &file_attr(attr),
+                generation(attr),
+            )
+        } else {
+            reply.add_without_attr(INodeNo(dirent.ino.0), next, file_type(dirent.kind), name)
+        };
+        if is_full {
             break;
         }
         sent += 1;

@@ -43,7 +43,6 @@ use nix::errno::Errno;
 use std::ffi::CStr;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
-use std::time::Duration;
 
 const FUSE_LOOKUP: u32 = 1;
 const FUSE_FORGET: u32 = 2;
@@ -198,7 +197,7 @@ fn encode_entry(entry: EntryOut) -> Answer {
         return Err(Errno::ENXIO);
     }
     let mut body = Vec::new();
-    put_entry_out(&mut body, entry.attr.ino.0, &entry.attr, Duration::ZERO);
+    put_entry_out(&mut body, &entry.attr);
     Ok(body)
 }
 

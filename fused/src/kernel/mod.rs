@@ -131,9 +131,12 @@ pub fn open(
 /// Handles INIT, and chooses the cache mode.  Returns whether FUSE_HANDLE_KILLPRIV_V2 is on.
 fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
     handover::save_init(config);
+    // fuser requests these by default.  With FUSE_ASYNC_DIO, the parts of a large append would arrive
+    // together, and be reordered.  FUSE_SETXATTR_EXT changes the layout of a request, which must
+    // stay the same when another release takes the mount over.
+    config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO | InitFlags::FUSE_SETXATTR_EXT);
     // Ask for each feature separately, since the kernel may lack some.  FUSE_ATOMIC_O_TRUNC is left
     // out: it would truncate a file before the kernel checks whether it is being executed.
-    // So is FUSE_ASYNC_DIO: the parts of a large append would arrive together, and be reordered.
     let wanted = [
         InitFlags::FUSE_PARALLEL_DIROPS,
         InitFlags::FUSE_DO_READDIRPLUS,

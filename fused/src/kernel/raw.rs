@@ -26,29 +26,23 @@
 //! |     32 |    . | 3: name, NUL; 9: the inodes, 8 bytes each                         |
 //! |     40 |    . | 4: data                                                           |
 //!
-//! A READDIRPLUS reply is a header (length, 0, request ID) and these entries, padded to 8 bytes:
+//! The reply to LOOKUP is a header (length, 0, request ID) and:
 //!
 //! | offset | size | field                                                         |
 //! | ------ | ---- | ------------------------------------------------------------- |
-//! |      0 |    8 | inode whose lookup count is raised, or 0 for none             |
+//! |      0 |    8 | inode whose lookup count is raised                            |
 //! |      8 |    8 | generation                                                    |
 //! |     16 |   24 | TTL of the name and of the attributes: seconds, nanoseconds   |
 //! |     40 |   48 | inode, size, blocks, atime, mtime, ctime                      |
 //! |     88 |   40 | their nanoseconds, mode, nlink, uid, gid, rdev, block size, 0 |
-//! |    128 |   16 | inode, offset of the next entry                               |
-//! |    144 |    8 | length of the name, file type                                 |
-//! |    152 |    . | name                                                          |
 
-use super::convert::{dirent_attr, generation};
-use crate::ops::names::DirentOut;
+use super::convert::generation;
 use crate::ops::Ops;
 use common::fs::{Attr, InodeNo, BLOCK};
-use fuser::ReplyDirectoryPlus;
 use std::fs::File;
 use std::io::{self, IoSlice, Write as _};
 use std::ops::Range;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 /// The smallest READDIR buffer of any kernel.
 const READDIR_MIN: usize = 4096;
@@ -62,29 +56,12 @@ const NOTIFY_PRUNE: i32 = 9;
 const EXPIRE_ONLY: u32 = 1;
 const OUT_HEADER: usize = 16;
 
-/// Replies to READDIRPLUS when some entries lack attributes.  The reply is encoded here because fuser
-/// would give those entries inode number 0, which readdir(3) skips.
-pub(super) fn send_raw_dirents(
-    reply: ReplyDirectoryPlus,
-    raw: &File,
-    unique: u64,
-    entries: &[DirentOut],
-) {
-    let mut body = Vec::with_capacity(READDIR_MIN);
-    entries.iter().for_each(|it| put_entry(&mut body, it));
-    send_raw_reply(reply, raw, unique, &body);
-}
-
 /// Ends a directory stream without letting the kernel cache the listing as complete, which an empty
-/// reply would do.  A reply that is too short for one entry ends only this stream.
+/// reply would do.  A reply that is too short for one entry ends only this stream.  This
+/// bypasses fuser's `reply`, and works only on Linux.
 pub(super) fn send_partial_end<R>(reply: R, raw: &File, unique: u64) {
-    send_raw_reply(reply, raw, unique, &[0; 8]);
-}
-
-/// Writes the reply to request `unique` to the device, bypassing fuser's `reply`.  Linux only.
-fn send_raw_reply<R>(reply: R, raw: &File, unique: u64, body: &[u8]) {
     // This fails only after the unmount.
-    let _ = send(raw, 0, unique, body);
+    let _ = send(raw, 0, unique, &[0; 8]);
     // fuser tracks a request until its own reply is sent or dropped.  The kernel rejects that
     // second reply, because it never reuses a request ID.
     drop(reply);
@@ -98,7 +75,7 @@ fn put_u32(out: &mut Vec<u8>, values: &[u32]) {
     values.iter().for_each(|v| out.extend(v.to_ne_bytes()));
 }
 
-/// Appends bytes 40 to 128 of a READDIRPLUS entry.  They also end the reply to GETATTR.
+/// Appends bytes 40 to 128 of the reply to LOOKUP.  They also end the reply to GETATTR.
 pub(super) fn put_attr(out: &mut Vec<u8>, a: &Attr) {
     put_u64(out, &[a.ino.0, a.size, a.blocks]);
     put_u64(out, &[a.atime, a.mtime, a.ctime].map(|t| t.sec as u64));
@@ -107,23 +84,11 @@ pub(super) fn put_attr(out: &mut Vec<u8>, a: &Attr) {
     put_u32(out, &[BLOCK as u32, 0]);
 }
 
-/// Appends the first 128 bytes of a READDIRPLUS entry, which are the reply to LOOKUP.
-pub(super) fn put_entry_out(out: &mut Vec<u8>, nodeid: u64, attr: &Attr, ttl: Duration) {
-    put_u64(out, &[nodeid, generation(attr).0]);
-    put_u64(out, &[ttl.as_secs(); 2]);
-    put_u32(out, &[ttl.subsec_nanos(); 2]);
+/// Appends the reply to LOOKUP, without TTLs.
+pub(super) fn put_entry_out(out: &mut Vec<u8>, attr: &Attr) {
+    put_u64(out, &[attr.ino.0, generation(attr).0]);
+    out.extend([0; 24]);
     put_attr(out, attr);
-}
-
-/// Appends one READDIRPLUS entry, in the layout given at the top of this file.
-fn put_entry(out: &mut Vec<u8>, listed: &DirentOut) {
-    let dirent = &listed.dirent;
-    let nodeid = dirent.attr.as_ref().map_or(0, |attr| attr.ino.0);
-    put_entry_out(out, nodeid, &dirent_attr(dirent), listed.ttl.left());
-    put_u64(out, &[dirent.ino.0, dirent.next.0]);
-    put_u32(out, &[dirent.name.len() as u32, dirent.kind >> 12]);
-    out.extend_from_slice(&dirent.name);
-    out.resize(out.len().next_multiple_of(8), 0);
 }
 
 /// Whether this thread may send invalidations (invariant 6 in main.rs).
@@ -213,38 +178,18 @@ pub(super) fn readdir_size(ops: &Ops) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::ttl::Ttl;
-    use common::fs::{Attr, Cookie, Dirent, S_IFREG};
-    use std::time::Duration;
 
     #[test]
     fn entry_layout() {
-        let mut out = Vec::new();
-        let listed = |attr: Option<Attr>| DirentOut {
-            dirent: Dirent {
-                ino: InodeNo(7),
-                next: Cookie(9),
-                kind: S_IFREG,
-                name: b"abc".to_vec(),
-                attr: attr.map(Box::new),
-            },
-            ttl: Ttl::after(Duration::from_secs(3600)),
-        };
-        put_entry(&mut out, &listed(None));
-        assert_eq!(out.len(), 160);
-        let u64_at =
-            |out: &[u8], at: usize| u64::from_ne_bytes(out[at..at + 8].try_into().unwrap());
-        assert_eq!(u64_at(&out, 0), 0, "not looked up");
-        assert!((1..=3600).contains(&u64_at(&out, 16)));
-        assert_eq!(u64_at(&out, 24), u64_at(&out, 16));
-        assert_eq!((u64_at(&out, 128), u64_at(&out, 136)), (7, 9));
-        assert_eq!(out[144..155], *b"\x03\0\0\0\x08\0\0\0abc");
         let attr = Attr {
             ino: InodeNo(7),
             size: 1234,
             ..Attr::default()
         };
-        put_entry(&mut out, &listed(Some(attr)));
-        assert_eq!((u64_at(&out, 160), u64_at(&out, 208)), (7, 1234));
+        let mut out = Vec::new();
+        put_entry_out(&mut out, &attr);
+        assert_eq!(out.len(), 128);
+        let u64_at = |at: usize| u64::from_ne_bytes(out[at..at + 8].try_into().unwrap());
+        assert_eq!([0, 16, 24, 32, 40, 48].map(u64_at), [7, 0, 0, 0, 7, 1234]);
     }
 }

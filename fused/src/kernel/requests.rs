@@ -32,8 +32,8 @@ mod write;
 pub(super) use self::device::Device;
 use super::convert::{
     attr_reply, call, callback, create_reply, data_reply, dentry, empty_reply, entry_reply,
-    file_pos, inode, lock_in, open_flags, set_time, statx_reply, xattr_reply, F_RDLCK, F_UNLCK,
-    F_WRLCK,
+    file_pos, inode, lock_in, open_flags, permissions, set_time, statx_reply, type_bits,
+    xattr_reply,
 };
 use super::handover::{is_resent, stop_if_asked};
 use super::raw::readdir_size;
@@ -47,17 +47,16 @@ use common::fs::{Fh, KillPriv, SetAttr, Statfs, BLOCK, NAME_MAX, S_IFDIR, S_IFRE
 use common::histogram::RequestClass as Class;
 use common::lock::{LockInfo, LockKind, LockRange};
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo, IoctlFlags, KernelConfig,
-    LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
-    ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, StatxMask, TimeOrNow,
-    WriteFlags,
+    Errno, FallocateFlags, FileHandle, FileType, Filesystem, FopenFlags, INodeNo, IoctlFlags,
+    KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock,
+    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId,
+    SecurityContext, StatxMask, Whence, WriteFlags, XattrFlags,
 };
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::time::SystemTime;
 
 impl Filesystem for Device {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
@@ -102,7 +101,6 @@ impl Filesystem for Device {
         req: &Request,
         ino: INodeNo,
         _fh: Option<FileHandle>,
-        _flags: u32,
         _mask: StatxMask,
         reply: ReplyStatx,
     ) {
@@ -115,29 +113,19 @@ impl Filesystem for Device {
         &self,
         req: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: fuser::SetAttr,
         fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let tag = self.tag(req, ino, Class::Setattr);
         let set = SetAttr {
-            mode: mode.map(|mode| mode & 0o7777),
-            uid,
-            gid,
-            size,
-            atime: atime.map(set_time),
-            mtime: mtime.map(set_time),
+            mode: changes.mode.map(permissions),
+            uid: changes.uid,
+            gid: changes.gid,
+            size: changes.size,
+            atime: changes.atime.map(set_time),
+            mtime: changes.mtime.map(set_time),
             kill_priv: KillPriv::No,
         };
         let caller = self.verified_caller(req);
@@ -162,16 +150,19 @@ impl Filesystem for Device {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         rdev: u32,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let caller = self.creator(req, owner);
         let at = dentry(parent, name);
+        let mode = (type_bits(kind) | permissions(mode), permissions(umask));
         let reply = entry_reply(self.tag(req, parent, Class::Create), reply);
-        let run = |reply| self.ops.mknod(caller, at, (mode, umask), rdev, reply);
+        let run = |reply| self.ops.mknod(caller, at, mode, rdev, reply);
         self.mutate_at_most_once(req, Changed::name(at), reply, run);
     }
 
@@ -180,14 +171,15 @@ impl Filesystem for Device {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let caller = self.creator(req, owner);
         let at = dentry(parent, name);
-        let mode = (S_IFDIR | mode & 0o7777, umask);
+        let mode = (S_IFDIR | permissions(mode), permissions(umask));
         let reply = entry_reply(self.tag(req, parent, Class::Create), reply);
         let run = |reply| self.ops.mkdir(caller, at, mode, reply);
         self.mutate_at_most_once(req, Changed::name(at), reply, run);
@@ -216,6 +208,7 @@ impl Filesystem for Device {
         name: &OsStr,
         target: &Path,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let caller = self.creator(req, owner);
@@ -419,7 +412,7 @@ impl Filesystem for Device {
         fh: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let tag = self.tag(req, ino, Class::Other);
@@ -428,7 +421,7 @@ impl Filesystem for Device {
         let at = file_pos(ino, fh, offset);
         let reply = self.interruptible_mutation(req, Changed::inode(inode(ino)), reply);
         if let Some(reply) = self.unless_fenced(req, reply) {
-            self.ops.fallocate(caller, at, length, mode, reply);
+            self.ops.fallocate(caller, at, length, mode.bits(), reply);
         }
     }
 
@@ -437,15 +430,16 @@ impl Filesystem for Device {
         req: &Request,
         ino: INodeNo,
         _fh: FileHandle,
-        offset: i64,
-        whence: i32,
+        offset: u64,
+        whence: Whence,
         reply: ReplyLseek,
     ) {
         let tag = self.tag(req, ino, Class::Other);
         let reply = callback(tag, reply, ReplyLseek::error, ReplyLseek::offset);
         let ino = inode(ino);
+        let hole = whence == Whence::Hole;
         let reply = self.ops.interruptible(call(req), reply);
-        self.ops.lseek(self.cred(req), ino, offset, whence, reply);
+        self.ops.lseek(self.cred(req), ino, offset, hole, reply);
     }
 
     fn fsyncdir(&self, req: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
@@ -483,21 +477,20 @@ impl Filesystem for Device {
         lock_owner: LockOwner,
         start: u64,
         end: u64,
-        typ: i32,
-        pid: u32,
+        typ: LockType,
         reply: ReplyLock,
     ) {
         let tag = self.tag(req, ino, Class::Lock);
-        let Some(lock_in) = lock_in(file_pos(ino, fh, start), end, lock_owner.0, pid, typ) else {
+        let Some(lock_in) = lock_in(file_pos(ino, fh, start), end, lock_owner.0, 0, typ) else {
             return Serial::new(tag, reply).send(|reply| reply.error(Errno::EINVAL));
         };
         let send = move |reply: ReplyLock, found: Option<LockInfo>| {
             let Some(found) = found else {
-                return reply.locked(start, end, F_UNLCK, 0);
+                return reply.locked(start, end, LockType::Unlock, 0);
             };
             let typ = match found.kind {
-                LockKind::Shared => F_RDLCK,
-                LockKind::Exclusive => F_WRLCK,
+                LockKind::Shared => LockType::Read,
+                LockKind::Exclusive => LockType::Write,
             };
             let end = found.range.end.min(LockRange::WHOLE.end);
             reply.locked(found.range.start, end, typ, found.pid);
@@ -515,7 +508,7 @@ impl Filesystem for Device {
         lock_owner: LockOwner,
         start: u64,
         end: u64,
-        typ: i32,
+        typ: LockType,
         pid: u32,
         sleep: bool,
         reply: ReplyEmpty,
@@ -530,14 +523,14 @@ impl Filesystem for Device {
         ino: INodeNo,
         fh: FileHandle,
         _lock_owner: LockOwner,
-        typ: i32,
+        typ: LockType,
         pid: u32,
         sleep: bool,
         reply: ReplyEmpty,
     ) {
         // A lock that was taken below cluster version 16 covers the whole file too.
         let range = match typ {
-            F_UNLCK => LockRange::WHOLE_AND_FLOCK,
+            LockType::Unlock => LockRange::WHOLE_AND_FLOCK,
             _ => LockRange::FLOCK,
         };
         let at = file_pos(ino, fh, range.start);
@@ -550,8 +543,9 @@ impl Filesystem for Device {
         ino: INodeNo,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: XattrFlags,
         position: u32,
+        _kill_sgid: bool,
         reply: ReplyEmpty,
     ) {
         let tag = self.tag(req, ino, Class::Setattr);
@@ -560,7 +554,7 @@ impl Filesystem for Device {
         let name = name.as_bytes();
         let ops = &self.ops;
         let reply = empty_reply(tag, reply);
-        let run = |reply| ops.setxattr(caller, ino, name, value, flags, position, reply);
+        let run = |reply| ops.setxattr(caller, ino, name, value, flags.bits(), position, reply);
         self.mutate_at_most_once(req, Changed::inode(ino), reply, run);
     }
 
@@ -599,11 +593,12 @@ impl Filesystem for Device {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        OpenFlags(flags): OpenFlags,
         _kill_suid_gid: bool,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let tag = self.tag(req, parent, Class::Create);
@@ -626,7 +621,7 @@ impl Filesystem for Device {
             return;
         };
         let reply = move |_: &Ops, result| reply(result);
-        let mode = (S_IFREG | mode & 0o7777, umask);
+        let mode = (S_IFREG | permissions(mode), permissions(umask));
         self.ops.create(caller, at, mode, flags, reply);
     }
 
@@ -634,11 +629,12 @@ impl Filesystem for Device {
         &self,
         req: &Request,
         parent: INodeNo,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        OpenFlags(flags): OpenFlags,
         _kill_suid_gid: bool,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let tag = self.tag(req, parent, Class::Create);
@@ -649,7 +645,7 @@ impl Filesystem for Device {
         });
         let reply = self.ops.interruptible(call(req), reply);
         let parent = inode(parent);
-        let mode = (mode, umask);
+        let mode = (S_IFREG | permissions(mode), permissions(umask));
         if let Some(reply) = self.unless_fenced(req, reply) {
             self.ops.tmpfile(caller, parent, mode, flags, reply);
         }

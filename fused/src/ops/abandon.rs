@@ -33,7 +33,7 @@ pub trait Outcome: Sized + 'static {
 
 impl Outcome for () {}
 impl Outcome for u32 {}
-impl Outcome for i64 {}
+impl Outcome for u64 {}
 impl Outcome for Statfs {}
 impl Outcome for Option<LockInfo> {}
 

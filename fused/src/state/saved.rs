@@ -35,6 +35,7 @@
 
 use super::access::Access;
 use crate::util::lock;
+use common::encoding::{DecodeError, EncodeError};
 use common::fs::{Fh, FsError, InodeNo, MountRoot};
 use common::lock::LockRange;
 use common::log_warnx;
@@ -329,7 +330,7 @@ impl Fact<'_> {
     /// Writes this fact to `buffer`, and returns its length.  A fact that an older release can do
     /// without is preceded by a marker, `SKIPPED` or `OPTIONAL`, that makes such a release ignore
     /// it.
-    fn encode(&self, buffer: &mut [u8]) -> postcard::Result<usize> {
+    fn encode(&self, buffer: &mut [u8]) -> Result<usize, EncodeError<postcard::BufferFull>> {
         let bytes = match self {
             Fact::LookupPin { .. }
             | Fact::Access(..)
@@ -350,7 +351,7 @@ impl Fact<'_> {
 
     /// Reverses `encode`.  The first two cases match the markers `SKIPPED` and `OPTIONAL`.  An
     /// unknown fact after `OPTIONAL` is decoded as that marker, which has no effect.
-    fn decode(bytes: &[u8]) -> postcard::Result<Fact<'_>> {
+    fn decode(bytes: &[u8]) -> Result<Fact<'_>, DecodeError> {
         match postcard::take_from_bytes(bytes)? {
             (Fact::Unreported { fh: Fh(0), .. }, rest) => postcard::from_bytes(rest),
             (

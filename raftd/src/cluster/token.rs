@@ -51,7 +51,7 @@ pub struct Token {
 impl Token {
     /// The token as the user sees it: in hexadecimal, with a checksum that reveals typing errors.
     pub fn encode(&self) -> Option<String> {
-        let mut bytes = postcard::to_stdvec(self).ok()?;
+        let mut bytes = postcard::to_vec(self).ok()?;
         bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
         Some(hex(&bytes))
     }

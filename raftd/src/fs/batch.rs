@@ -32,6 +32,7 @@
 use super::op::{Command, Op, WriteAt};
 use super::payload::Payload;
 use bytes::Bytes;
+use common::encoding::EncodeError;
 use common::fs::{InodeNo, Time, FILE_MAX};
 use common::lock::LockRange;
 use std::io;
@@ -45,8 +46,8 @@ pub type Step = (Command, Option<u64>);
 type BatchItem = (Time, u32, Op);
 
 /// Encodes one operation as an item of a batch.
-pub fn item(cmd: &Command) -> Result<Vec<u8>, postcard::Error> {
-    postcard::to_stdvec(&(cmd.time, cmd.payload.len, &cmd.op))
+pub fn item(cmd: &Command) -> Result<Vec<u8>, EncodeError> {
+    postcard::to_vec(&(cmd.time, cmd.payload.len, &cmd.op))
 }
 
 /// The parts of a group, in their order.
@@ -91,8 +92,9 @@ fn valid_prefix(mut commands: Vec<Command>) -> Vec<Command> {
 }
 
 /// Encodes operations as one `Op::Group`.  Each comes with the length of its payload.
-pub fn group<'o>(ops: impl IntoIterator<Item = (&'o Op, u32)>) -> Result<Op, postcard::Error> {
-    let append = |items, (op, len)| postcard::to_extend(&(Time::default(), len, op), items);
+pub fn group<'o>(ops: impl IntoIterator<Item = (&'o Op, u32)>) -> Result<Op, EncodeError> {
+    let append =
+        |items, (op, len)| postcard::serialize_with_flavor(&(Time::default(), len, op), items);
     let items = ops.into_iter().try_fold(Vec::new(), append)?;
     Ok(Op::Group { items })
 }

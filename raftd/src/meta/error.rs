@@ -140,8 +140,9 @@ pub fn decode<T: DeserializeOwned>(value: &[u8], what: &'static str) -> MetaResu
 
 pub fn encode<T: Serialize>(value: &T, what: &'static str) -> MetaResult<Vec<u8>> {
     // Allocate once and exactly, so that the overlay's byte count is accurate.
-    let size = postcard::experimental::serialized_size(value);
-    let bytes = size.and_then(|size| postcard::to_extend(value, Vec::with_capacity(size)));
+    let size = postcard::serialized_size(value);
+    let bytes =
+        size.and_then(|size| postcard::serialize_with_flavor(value, Vec::with_capacity(size)));
     bytes.map_err(|_| MetaError::Corrupt(what))
 }
 

@@ -85,7 +85,7 @@ impl Client {
         let most = answers.borrow().0 + UNANSWERED_MAX;
         let next = |sent| (sent < most).then_some(sent + 1);
         let mut responds = false;
-        if let Ok(before) = sent.fetch_update(Ordering::SeqCst, Ordering::SeqCst, next) {
+        if let Ok(before) = sent.try_update(Ordering::SeqCst, Ordering::SeqCst, next) {
             self.push(&RaftdToFused::GetLatencies);
             let answered = answers.wait_for(|(count, _)| *count > before);
             responds = timeout_at(until, answered).await.is_ok();

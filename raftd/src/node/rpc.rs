@@ -360,7 +360,7 @@ mod tests {
     }
 
     fn message(msg: &PeerMsg) -> Vec<u8> {
-        let head = postcard::to_stdvec(msg).expect("postcard");
+        let head = postcard::to_vec(msg).expect("postcard");
         frame(head.len() as u32, 0, &head)
     }
 

@@ -433,7 +433,7 @@ mod tests {
         assert_eq!((report.problems.len(), report.unreachable.len()), (64, 64));
         let first = report.problems.remove(0);
         assert_eq!((first.node, first.severity), (Some(NodeId(2)), Critical));
-        let bytes = postcard::to_stdvec(&CtlRep::Problem(first)).unwrap();
+        let bytes = postcard::to_vec(&CtlRep::Problem(first)).unwrap();
         assert!(bytes.len() + 100 < common::ctl::CTL_FRAME_MAX);
     }
 }

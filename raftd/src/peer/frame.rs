@@ -230,8 +230,8 @@ pub fn parse(buf: &mut BytesMut, is_member: bool) -> io::Result<Option<(RequestI
     let mut frame = buf.split_to(len).freeze();
     frame.advance(HEADER_LEN);
     let head = frame.split_to(head_len);
-    let (mut msg, rest) =
-        postcard::take_from_bytes::<PeerMsg>(&head).map_err(|e| invalid(format!("frame: {e}")))?;
+    let (mut msg, rest) = postcard::take_from_bytes::<PeerMsg>(&head)
+        .map_err(|e| invalid(format!("frame: {e:?}")))?;
     if !rest.is_empty() {
         return Err(invalid("frame: trailing bytes"));
     }
@@ -309,7 +309,8 @@ fn encode(id: RequestId, msg: &mut PeerMsg) -> io::Result<(Vec<u8>, Vec<Bytes>)>
     let copied = if total <= COALESCE_MAX { total } else { 0 };
     let mut buf = Vec::with_capacity(HEADER_LEN + HEAD_USUAL + copied);
     buf.resize(HEADER_LEN, 0);
-    buf = postcard::to_extend(&msg, buf).map_err(|e| invalid(format!("frame: {e}")))?;
+    buf =
+        postcard::serialize_with_flavor(&msg, buf).map_err(|e| invalid(format!("frame: {e:?}")))?;
     let head_len = buf.len() - HEADER_LEN;
     if head_len > HEAD_MAX || total > PAYLOAD_MAX {
         return Err(invalid("frame: too large"));

@@ -334,7 +334,7 @@ fn check_candidate(peer: NodeId, rpc: &Candidate) -> io::Result<()> {
 /// Checks that each proposal fits in a log entry: openraft stops if the log refuses one.
 fn check_proposals(batch: &[Proposal]) -> io::Result<()> {
     let fits = |p: &Proposal| {
-        let head = postcard::experimental::serialized_size(p).unwrap_or(usize::MAX);
+        let head = postcard::serialized_size(p).unwrap_or(usize::MAX);
         head.saturating_add(p.payload.len as usize) < ENTRY_MAX - ENTRY_OVERHEAD
     };
     require(batch.iter().all(fits), "proposal too large")

@@ -178,7 +178,7 @@ mod tests {
         drop(store);
 
         // A record with an invalid path has the same effect as a media error.
-        let list = postcard::to_stdvec(&vec![("/", 0u64)]).unwrap();
+        let list = postcard::to_vec(&vec![("/", 0u64)]).unwrap();
         let record = [&(list.len() as u32).to_le_bytes()[..], &list].concat();
         let crc = crc32c::crc32c(&[&1u64.to_le_bytes()[..], &record].concat());
         let journal = dir.join("spare/journal.0000000000000001");

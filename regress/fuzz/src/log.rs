@@ -69,7 +69,7 @@ fn samples() -> Vec<Vec<u8>> {
         all.extend(Input::samples(i as u8, &Vec::from_iter(parts)));
     }
     let range = [0x01_0101, 2, 4096, 4].map(u64::to_le_bytes).concat();
-    let last = postcard::to_stdvec(&[1, 1, u64::MAX - 1]).expect("log ID");
+    let last = postcard::to_vec(&[1, 1, u64::MAX - 1]).expect("log ID");
     for parts in [
         [forged(Indirect, &range), forged(Entry, &command(&[0]))],
         [forged(Entry, &[ID, &[0]].concat()), forged(Truncate, ID)],
@@ -138,7 +138,7 @@ fn read(mut log: LogStore) -> std::io::Result<Contents> {
     let mut reader = RUNTIME.block_on(log.get_log_reader());
     let mut entries = Vec::new();
     for entry in RUNTIME.block_on(reader.try_get_log_entries(..))? {
-        let mut bytes = postcard::to_stdvec(&entry).expect("encode");
+        let mut bytes = postcard::to_vec(&entry).expect("encode");
         if let EntryPayload::Normal(command) = entry.payload {
             assert!(command.payload.len as usize <= ENTRY_MAX);
             bytes.extend_from_slice(&command.payload.bytes()?);

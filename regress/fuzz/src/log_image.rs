@@ -167,11 +167,11 @@ impl Image {
             Kind::Vote => {
                 let vote = postcard::from_bytes(body).ok()?;
                 self.contents.vote = Some(vote);
-                self.put(kind, 0, &postcard::to_stdvec(&vote).ok()?);
+                self.put(kind, 0, &postcard::to_vec(&vote).ok()?);
             }
             Kind::Committed => {
                 let id: LogId = postcard::from_bytes(body).ok()?;
-                self.put(kind, 0, &postcard::to_stdvec(&Some(id)).ok()?);
+                self.put(kind, 0, &postcard::to_vec(&Some(id)).ok()?);
             }
             Kind::Truncate => {
                 let kept = postcard::from_bytes::<LogId>(body).ok()?.index % (len + 1);
@@ -185,7 +185,7 @@ impl Image {
                     .entries
                     .drain(..len.min(id.index + 1 - first) as usize);
                 self.contents.purged = Some(id);
-                self.put(kind, id.index, &postcard::to_stdvec(&id).ok()?);
+                self.put(kind, id.index, &postcard::to_vec(&id).ok()?);
             }
             Kind::Payload | Kind::Indirect => return None,
         }
@@ -205,7 +205,7 @@ impl Image {
         if !payload.is_empty() {
             self.put(Kind::Payload, index, payload);
         }
-        let body = postcard::to_stdvec(&entry).ok()?;
+        let body = postcard::to_vec(&entry).ok()?;
         self.contents.entries.push([&body, payload].concat().into());
         self.put(Kind::Entry, index, &body);
         Some(())

@@ -129,7 +129,7 @@ impl<'a> Mutator<'a> {
             }
             7 => {
                 let varint = around(input, at, |b| *b >= 0x80);
-                let new = postcard::to_stdvec(&number).expect("varint");
+                let new = postcard::to_vec(&number).expect("varint");
                 (varint.start..len.min(varint.end + 1), new)
             }
             8 => {

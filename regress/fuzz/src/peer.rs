@@ -56,7 +56,7 @@ fn samples() -> Vec<Vec<u8>> {
 }
 
 fn head(msg: &PeerMsg) -> Vec<u8> {
-    postcard::to_stdvec(msg).expect("encode")
+    postcard::to_vec(msg).expect("encode")
 }
 
 fn frame(id: u32, head: &[u8], payloads: &[u8]) -> Vec<u8> {

@@ -38,7 +38,7 @@ fn samples() -> Vec<Vec<u8>> {
             cluster,
         };
         [
-            postcard::to_stdvec(&token).expect("encode"),
+            postcard::to_vec(&token).expect("encode"),
             token.encode().expect("encode").into(),
         ]
     };

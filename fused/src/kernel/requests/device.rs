@@ -14,7 +14,7 @@
 
 //! What several requests have in common: identifying the caller, interrupts, and locking.
 
-use crate::kernel::convert::{call, empty_reply, inode, lock_in, sent_cred, F_UNLCK};
+use crate::kernel::convert::{call, empty_reply, inode, lock_in, sent_cred};
 use crate::kernel::handover::{is_resent, RESENT};
 use crate::kernel::relay;
 use crate::ops::abandon::{Changed, Outcome};
@@ -25,7 +25,7 @@ use common::fs::{Cred, Fh, InodeNo};
 use common::histogram::RequestClass as Class;
 use common::load::Requester;
 use common::lock::LockRange;
-use fuser::{INodeNo, Owner, ReplyEmpty, Request};
+use fuser::{INodeNo, LockType, Owner, ReplyEmpty, Request};
 use nix::errno::Errno;
 use std::fs::File;
 use std::sync::Arc;
@@ -75,7 +75,7 @@ impl Device {
     }
 
     /// Like `caller`, with the IDs that the new inode gets.  An idmapped mount translates them.
-    pub(super) fn creator(&self, req: &Request, Owner { uid, gid }: Owner) -> Caller {
+    pub(super) fn creator(&self, req: &Request, Owner { uid, gid, .. }: Owner) -> Caller {
         let cred = Cred { uid, gid };
         let pid = req.pid();
         self.ops.note_request(pid);
@@ -171,7 +171,7 @@ impl Device {
         req: &Request,
         (at, end): (FilePos, u64),
         (owner, pid): (u64, u32),
-        typ: i32,
+        typ: LockType,
         wait: bool,
         reply: ReplyEmpty,
     ) {
@@ -180,14 +180,13 @@ impl Device {
         let reply = empty_reply(tag, reply);
         match lock_in(at, end, owner, pid, typ) {
             Some(lock_in) => self.ops.lock(call(req).id, caller, lock_in, wait, reply),
-            None if typ == F_UNLCK => {
+            None => {
                 let kind = CallKind::Repeatable;
                 let changed = Changed::default();
                 let reply = self.ops.interruptible_as(call(req), kind, changed, reply);
                 let range = LockRange::new(at.offset, end);
                 self.ops.unlock(caller.pid, at.ino, owner, range, reply);
             }
-            None => reply(Err(Errno::EINVAL)),
         }
     }
 }

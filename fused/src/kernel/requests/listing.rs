@@ -15,8 +15,8 @@
 //! The replies to READDIR and READDIRPLUS.
 
 use super::Device;
-use crate::kernel::convert::{add_dirents, callback, errno, file_type, has_attr};
-use crate::kernel::raw::{send_partial_end, send_raw_dirents};
+use crate::kernel::convert::{add_dirents, callback, errno, file_type};
+use crate::kernel::raw::send_partial_end;
 use crate::kernel::serial::Serial;
 use crate::ops::names::{DirentOut, ReaddirOut};
 use crate::ops::Reply;
@@ -73,12 +73,7 @@ impl Device {
                 let mut sent = 0;
                 reply.send(|mut reply| {
                     sent = add_dirents(&mut reply, &entries);
-                    let entries = &entries[..sent];
-                    if entries.iter().all(has_attr) {
-                        reply.ok()
-                    } else {
-                        send_raw_dirents(reply, &raw, unique, entries)
-                    }
+                    reply.ok();
                 });
                 let unsent = entries.iter().skip(sent).map(|listed| &listed.dirent);
                 for dirent in unsent.filter(|dirent| dirent.attr.is_some()) {

@@ -32,8 +32,6 @@ use nix::errno::Errno;
 const FALLOC_KEEP_SIZE: i32 = 0x01;
 const FALLOC_PUNCH_HOLE: i32 = 0x02;
 const FALLOC_ZERO_RANGE: i32 = 0x10;
-const SEEK_DATA: i32 = 3;
-const SEEK_HOLE: i32 = 4;
 
 type OpenFile = (InodeNo, Fh);
 
@@ -167,19 +165,11 @@ impl Ops {
     }
 
     /// Handles SEEK_DATA and SEEK_HOLE, once earlier writes past `offset` are applied.
-    pub fn lseek(&self, cred: Cred, ino: InodeNo, offset: i64, whence: i32, reply: Reply<i64>) {
-        let hole = match whence {
-            SEEK_DATA => false,
-            SEEK_HOLE => true,
-            _ => return reply(Err(Errno::EINVAL)),
-        };
-        let Ok(offset) = u64::try_from(offset) else {
-            return reply(Err(Errno::ENXIO));
-        };
+    pub fn lseek(&self, cred: Cred, ino: InodeNo, offset: u64, hole: bool, reply: Reply<u64>) {
         let op = FsOp::Seek { ino, offset, hole };
         let resume: Wake = Box::new(move |ops| {
             ops.request(cred, op, move |_, response| match response.result {
-                Ok(FsRep::Offset(at)) => reply(i64::try_from(at).map_err(|_| Errno::EOVERFLOW)),
+                Ok(FsRep::Offset(at)) => reply(Ok(at)),
                 Ok(_) => unexpected_response(),
                 Err(e) => reply(Err(errno(e))),
             });

@@ -43,7 +43,7 @@ use self::dir_streams::DirStreams;
 use self::linux::dentry_table::{Dentries, Name};
 use self::linux::follow;
 use self::linux::gate::Gates;
-pub use self::lookup::{is_dot, EntryOut};
+pub use self::lookup::EntryOut;
 use self::lookup_pins::Pin;
 use self::lookup_process::LookupProcess;
 use self::missing::MissingNames;

@@ -35,7 +35,7 @@ pub fn load<T: DeserializeOwned + Default>(dir: &Path, name: &str) -> T {
 }
 
 pub fn save<T: Serialize + ?Sized>(dir: &Path, name: &str, value: &T) -> io::Result<()> {
-    let mut bytes = postcard::to_stdvec(value).map_err(io::Error::other)?;
+    let mut bytes = postcard::to_vec(value).map_err(io::Error::other)?;
     bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
     file::replace(dir, name, 0o644, &bytes)
 }

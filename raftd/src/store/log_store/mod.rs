@@ -470,7 +470,7 @@ fn record(entry: &Entry) -> io::Result<Record> {
 }
 
 fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
-    postcard::to_stdvec(value).map_err(io::Error::other)
+    postcard::to_vec(value).map_err(io::Error::other)
 }
 
 /// Decodes one value.  None if that fails, or bytes are left over.

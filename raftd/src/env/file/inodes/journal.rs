@@ -119,7 +119,7 @@ impl Journal {
             let metadata = file.map(File::metadata).transpose()?;
             list.push((name.to_owned(), metadata.map_or(REMOVED, |m| m.len())));
         }
-        let encoded = postcard::to_stdvec(&list).map_err(io::Error::other)?;
+        let encoded = postcard::to_vec(&list).map_err(io::Error::other)?;
         let mut at = self.len;
         let mut crc = crc32c(&self.id.to_le_bytes());
         let mut write = |bytes: &[u8]| {
