@@ -17,7 +17,7 @@
 use common::fatal;
 use common::imsg::{Imsgbuf, Message, ReadStatus};
 use common::log::{self, reason};
-use common::msg::{FusedToParent, ParentToFused, PARENT_FRAME_MAX};
+use common::msg::{FusedToParent, PARENT_FRAME_MAX, ParentToFused};
 use common::proc::{self, Pid};
 use common::sys::mount::blocks_lookups;
 use common::sys::poll::{self, PollFd, PollFlags};

@@ -26,9 +26,9 @@
 //! A multicast source has no child: raftd gets a socket that has joined the group.
 
 use crate::srv;
-use common::conf::{Conf, Source, DEFAULTS};
+use common::conf::{Conf, DEFAULTS, Source};
 use common::log::reason;
-use common::proc::{self, setproctitle, Pid};
+use common::proc::{self, Pid, setproctitle};
 use common::sys::pledge::pledge;
 use common::sys::poll::{self, PollFlags};
 use common::sys::privilege::{become_user, no_new_privs, user};

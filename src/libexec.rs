@@ -14,7 +14,7 @@
 
 //! Finds dfsd and the programs of its children.  PATH is never searched for raftd and fused.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -33,13 +33,14 @@ pub const LIBEXECDIR: &str = match option_env!("DFSD_LIBEXECDIR") {
 pub fn path(program: &str, debug: bool) -> PathBuf {
     // Decided once, because unveil(2) permits only the paths that were chosen at startup.
     static DIR: OnceLock<PathBuf> = OnceLock::new();
-    let find = || {
-        let named = env::var_os("DFSD_LIBEXEC").filter(|_| debug);
-        let own = || dir_with_children(dfsd()?);
-        let dir = named.map(PathBuf::from).or_else(own);
-        dir.unwrap_or_else(|| LIBEXECDIR.into())
-    };
+    let find = || choose_dir(env::var_os("DFSD_LIBEXEC"), debug);
     DIR.get_or_init(find).join(program)
+}
+
+fn choose_dir(named: Option<OsString>, debug: bool) -> PathBuf {
+    let own = || dir_with_children(dfsd()?);
+    let dir = named.filter(|_| debug).map(PathBuf::from).or_else(own);
+    dir.unwrap_or_else(|| LIBEXECDIR.into())
 }
 
 /// Returns the path of the running program.  dfsd executes it for the hook and lookup processes
@@ -89,8 +90,9 @@ mod tests {
 
     #[test]
     fn the_environment_is_ignored_without_debug() {
-        env::set_var("DFSD_LIBEXEC", "/somewhere");
-        assert_eq!(path("raftd", false), Path::new(LIBEXECDIR).join("raftd"));
+        let choose = |debug| choose_dir(Some("/somewhere".into()), debug);
+        assert_eq!(choose(false), Path::new(LIBEXECDIR));
+        assert_eq!(choose(true), Path::new("/somewhere"));
     }
 
     #[test]

@@ -74,7 +74,7 @@ mod setup;
 mod srv;
 mod watchdog;
 
-use common::conf::{Conf, CONF_FILE};
+use common::conf::{CONF_FILE, Conf};
 use common::getopt::getopt;
 use common::proc::{self, Exit};
 use common::sys::daemon;

@@ -26,7 +26,7 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::{chown, lchown, DirBuilderExt, FileTypeExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, PermissionsExt, chown, lchown};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
@@ -138,7 +138,9 @@ fn wrong_owner(path: &Path, operand: &str) -> String {
     let advice = if path.join(IDENTITY).is_file() {
         format!("run chown -R {DFSD_USER} {operand}")
     } else if is_unused(path) {
-        format!("it is empty: mount its disk if that is missing, or else run chown {DFSD_USER} {operand}")
+        format!(
+            "it is empty: mount its disk if that is missing, or else run chown {DFSD_USER} {operand}"
+        )
     } else {
         "it has other files: choose a new directory for data".into()
     };

@@ -24,7 +24,7 @@
 //! ```
 
 use common::log::reason;
-use common::proc::{setproctitle, Pid};
+use common::proc::{Pid, setproctitle};
 use common::sys::pledge::pledge;
 use common::sys::poll::{self, PollFlags};
 use common::sys::process::fork_call;

@@ -15,7 +15,7 @@
 //! The parsed configuration, with the defaults and limits of its options.  The parent parses
 //! dfsd.conf and sends these types to raftd and fused.
 
-use crate::fs::{id, NodeId};
+use crate::fs::{NodeId, id};
 use crate::hook::Hook;
 use crate::timing::LOCK_LEASE_MIN;
 use serde::{Deserialize, Serialize};

@@ -32,7 +32,7 @@ pub mod snapshot;
 pub use self::attach::{CtlAttach, Restriction};
 pub use self::requests::{CtlRequest, Wait};
 use crate::conf::MountId;
-use crate::fs::{as_bytes, FsError, InodeNo, MinFree, MountRoot, NodeId};
+use crate::fs::{FsError, InodeNo, MinFree, MountRoot, NodeId, as_bytes};
 use crate::imsg::message;
 use crate::load;
 use crate::lock::{LockKind, LockRange};

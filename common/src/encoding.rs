@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Short names for the errors of postcard.  Log them with `{:?}`, since `Display` omits the cause.
+//! Short names for the errors of postcard.  Their `Debug` form says more than `Display`.
 
 use std::convert::Infallible;
 

@@ -389,8 +389,8 @@ pub fn check_name(name: &[u8]) -> Result<(), FsError> {
 
 /// Encodes a Vec<u8> as one byte string, which is much faster than serde's element by element.
 pub mod as_bytes {
-    use serde::de::{Deserializer, Error, Visitor};
     use serde::Serializer;
+    use serde::de::{Deserializer, Error, Visitor};
     use std::fmt;
 
     pub fn serialize<S: Serializer>(bytes: &[u8], s: S) -> Result<S::Ok, S::Error> {

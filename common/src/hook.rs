@@ -21,7 +21,7 @@
 //!
 //! raftd decides when a command runs, but never learns the command and sends only numbers.
 
-use crate::imsg::{message, Message};
+use crate::imsg::{Message, message};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::RangeInclusive;

@@ -41,7 +41,7 @@ pub use reader::{ImsgReader, ReadStatus};
 pub use writer::ImsgWriter;
 
 use crate::encoding::{DecodeError, EncodeError};
-use serde::{de::DeserializeOwned, Serialize};
+use serde::{Serialize, de::DeserializeOwned};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
@@ -245,7 +245,7 @@ impl Header {
         let mark = if self.fd_mark { FD_MARK } else { 0 };
         let words = [self.typ, self.len as u32 | mark, self.peerid, self.pid];
         let mut bytes = [0; IMSG_HEADER_SIZE];
-        for (to, word) in bytes.chunks_exact_mut(4).zip(words) {
+        for (to, word) in bytes.as_chunks_mut::<4>().0.iter_mut().zip(words) {
             to.copy_from_slice(&word.to_le_bytes());
         }
         bytes

@@ -36,8 +36,8 @@ pub use describe::{Class, Description, Reads};
 pub use parent::{FusedToParent, ParentToFused, ParentToRaftd, RaftdToParent};
 
 use crate::fs::{
-    Attr, Cookie, Cred, Dirent, Fallocate, FsError, InodeNo, KillPriv, MountRoot, ReqId, SetAttr,
-    Statfs, Time, IO_MAX,
+    Attr, Cookie, Cred, Dirent, Fallocate, FsError, IO_MAX, InodeNo, KillPriv, MountRoot, ReqId,
+    SetAttr, Statfs, Time,
 };
 use crate::histogram::Latencies;
 use crate::imsg::message;

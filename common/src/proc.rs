@@ -26,7 +26,7 @@ use crate::imsg::{Imsgbuf, Message};
 use crate::sys::privilege::{self, User};
 use crate::sys::signal::{self, Signal};
 use crate::sys::{daemon, process, title};
-use nix::sys::wait::{waitpid, WaitPidFlag, WaitStatus};
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::{fmt, io};
@@ -65,7 +65,7 @@ fn wait_once(pid: Option<Pid>, flags: WaitPidFlag) -> io::Result<Option<(Pid, Ex
         match waitpid(pid, Some(flags)) {
             Ok(WaitStatus::Exited(pid, code)) => return Ok(Some((pid, Exit::Exited(code)))),
             Ok(WaitStatus::Signaled(pid, signal, _)) => {
-                return Ok(Some((pid, Exit::Signaled(signal as i32))))
+                return Ok(Some((pid, Exit::Signaled(signal as i32))));
             }
             Ok(WaitStatus::StillAlive) => return Ok(None),
             // The child stopped or continued, or a signal interrupted the wait.
@@ -136,10 +136,8 @@ pub fn report_confined<Tx: Message, Rx: Message>(channel: &mut Imsgbuf<Tx, Rx>) 
 /// Ends a child's startup.  Without `debug`, errors no longer go to the stderr of the command that
 /// started dfsd, only to syslog.
 pub fn child_ready(debug: bool) {
-    if !debug {
-        if let Err(err) = daemon::release_stderr() {
-            crate::log_warn!(err, "stderr");
-        }
+    if !debug && let Err(err) = daemon::release_stderr() {
+        crate::log_warn!(err, "stderr");
     }
 }
 

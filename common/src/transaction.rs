@@ -17,7 +17,7 @@
 //! These types are part of the Raft log format.  Paths start at the root of the replicated file
 //! system, and are resolved when the entry is applied.  Symbolic links are never followed.
 
-use crate::fs::{as_bytes, Attr, FsError, InodeNo};
+use crate::fs::{Attr, FsError, InodeNo, as_bytes};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;

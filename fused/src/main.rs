@@ -167,21 +167,23 @@ fn refuse_takeover(point: &str, why: &io::Error) -> ! {
 
 /// Starts the thread that reads the parent's messages.
 fn follow_orders(mut orders: ParentReader, ops: Arc<Ops>, parent: ParentSender) {
-    spawn("parent", move || loop {
-        match parent::next_order(&mut orders) {
-            Order::Connect(sockets) => ops.connect(sockets, &parent),
-            Order::Lookups(socket) => ops.replace_lookup_process(socket.into()),
-            Order::RaftdIsLate(is_late) => ops.note_late_raftd(is_late),
-            Order::HandOver => {
-                let ops = ops.clone();
-                let parent = parent.clone();
-                spawn("handover", move || {
-                    kernel::hand_over(&ops);
-                    let (closed, is_closed) = std::sync::mpsc::channel();
-                    ops.end_cache_lease(move |_| _ = closed.send(()));
-                    let _ = is_closed.recv_timeout(GATE_MARGIN);
-                    parent.exit_handed_over()
-                });
+    spawn("parent", move || {
+        loop {
+            match parent::next_order(&mut orders) {
+                Order::Connect(sockets) => ops.connect(sockets, &parent),
+                Order::Lookups(socket) => ops.replace_lookup_process(socket.into()),
+                Order::RaftdIsLate(is_late) => ops.note_late_raftd(is_late),
+                Order::HandOver => {
+                    let ops = ops.clone();
+                    let parent = parent.clone();
+                    spawn("handover", move || {
+                        kernel::hand_over(&ops);
+                        let (closed, is_closed) = std::sync::mpsc::channel();
+                        ops.end_cache_lease(move |_| _ = closed.send(()));
+                        let _ = is_closed.recv_timeout(GATE_MARGIN);
+                        parent.exit_handed_over()
+                    });
+                }
             }
         }
     });

@@ -15,7 +15,7 @@
 //! Locks, threads, the boot clock and the delay before an exit.
 
 use common::fatal;
-use nix::time::{clock_gettime, ClockId};
+use nix::time::{ClockId, clock_gettime};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::thread;

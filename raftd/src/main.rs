@@ -25,7 +25,7 @@
 use common::msg::PARENT_FRAME_MAX;
 use common::sys::privilege;
 use common::{fatal, fatalx, log_debug, log_info, proc, sys};
-use raftd::env::file::{drive, inodes, MetadataExt};
+use raftd::env::file::{MetadataExt, drive, inodes};
 use raftd::node::daemon;
 use raftd::node::parent::{self, ParentChannel};
 use raftd::store::datadir::crash;

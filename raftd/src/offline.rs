@@ -23,15 +23,15 @@
 use crate::env::clock::unix_time;
 use crate::fs::{identity, snapshot};
 use crate::meta::Meta;
-use crate::mount::snapshot::{answer, ReadError, Source};
+use crate::mount::snapshot::{ReadError, Source, answer};
 use crate::space::listing::records;
 use crate::store::fs_error;
 use crate::store::salvage::offline::OfflineStore;
 use bytes::Bytes;
 use common::fs::{FsError, InodeNo, Time};
 use common::imsg::Imsgbuf;
-use common::msg::{FsOp, FsRep, FusedToRaftd, RaftdToFused, FUSED_FRAME_MAX};
-use common::snapshot::{encode, join_ino, BackupOp, OpenSnapshot, OpenedSnapshot};
+use common::msg::{FUSED_FRAME_MAX, FsOp, FsRep, FusedToRaftd, RaftdToFused};
+use common::snapshot::{BackupOp, OpenSnapshot, OpenedSnapshot, encode, join_ino};
 use std::io;
 use std::os::fd::OwnedFd;
 

@@ -24,7 +24,7 @@ mod built;
 
 use common::conf::DEFAULTS;
 use std::fs;
-use std::os::unix::fs::{chown, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
@@ -591,8 +591,7 @@ fn config_owned_by_another_user() {
 #[test]
 fn damaged_files() {
     let dir = Dir::new("damaged");
-    let whole =
-        "m = \"/mnt\"\ncluster \"a\\\"\"\nnode 1 # x\npeer ::1 port 1 {\n\tid 1\n}\nlog \\\n\
+    let whole = "m = \"/mnt\"\ncluster \"a\\\"\"\nnode 1 # x\npeer ::1 port 1 {\n\tid 1\n}\nlog \\\n\
                  limit 4G\nmount $m { read only yes }\n";
     let mut damaged: Vec<String> = (0..whole.len()).map(|i| whole[..i].to_string()).collect();
     for with in [

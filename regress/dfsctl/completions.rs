@@ -15,7 +15,7 @@
 //! Generates the rows in etc/completions from those of commands.rs, and fails if a file is stale.
 //! This is a unit test of dfsctl.  completions.py tries the files in the shells.
 
-use crate::commands::{row, rows, Action::Next, Row, GLOBAL_OPTIONS, MAIN};
+use crate::commands::{Action::Next, GLOBAL_OPTIONS, MAIN, Row, row, rows};
 use crate::flags::Operand;
 
 /// The program itself as a command, with the texts that zsh shows for its options.

@@ -31,9 +31,9 @@ use common::ctl::hook::{CtlHook, HookState};
 use common::ctl::lock::{LockAction, LockReq};
 use common::ctl::snapshot::{CtlSchedule, CtlSnapshot, CtlSnapshotTotals, SnapshotState};
 use common::ctl::{
-    CtlAttach, CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRep, CtlReq,
-    CtlResult, CtlSource, CtlSummary, CtlSync, CtlVerified, MemberRole, MountState, PeerState,
-    Role, CTL_FRAME_MAX,
+    CTL_FRAME_MAX, CtlAttach, CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRep,
+    CtlReq, CtlResult, CtlSource, CtlSummary, CtlSync, CtlVerified, MemberRole, MountState,
+    PeerState, Role,
 };
 use common::fs::{FsError, InodeNo, NodeId};
 use common::hook::{HookEvent, HookResult};

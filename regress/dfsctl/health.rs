@@ -14,7 +14,7 @@
 
 //! dfsctl health: its output and its exit status.
 
-use super::{dfsctl, must_be, text, Socket};
+use super::{Socket, dfsctl, must_be, text};
 use common::ctl::health::Severity::{self, Critical, Notice, Warning};
 use common::ctl::health::{CtlDisk, CtlNode, CtlProblem};
 use common::ctl::{CtlRep, CtlReq, CtlResult};

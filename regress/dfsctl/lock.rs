@@ -15,7 +15,7 @@
 //! Tests dfsctl lock, which must also work with the raftd of a later release.
 
 use super::*;
-use common::ctl::lock::{LockAction, LockRep, LockReq, FIRST_VERSION};
+use common::ctl::lock::{FIRST_VERSION, LockAction, LockRep, LockReq};
 use common::imsg::IMSG_VERSION;
 use std::process::Stdio;
 use std::time::Duration;
@@ -87,8 +87,11 @@ fn requests_and_exit_codes() {
     let (asked, out) = run(&["/mnt/home/x/../a", "sh", "-c", script], &held);
     let actions: Vec<_> = asked.into_iter().map(|req| req.action).collect();
     match &actions[..] {
-        [LockAction::Acquire { path, wait, .. }, LockAction::Renew { ino: INO }, LockAction::Release] =>
-        {
+        [
+            LockAction::Acquire { path, wait, .. },
+            LockAction::Renew { ino: INO },
+            LockAction::Release,
+        ] => {
             assert_eq!((&**path, *wait), (Path::new("/mnt/home/a"), true))
         }
         other => panic!("{other:?}"),

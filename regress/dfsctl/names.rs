@@ -14,7 +14,7 @@
 
 //! The names of nodes in the output of dfsctl.  cluster/nodenames.sh tests them as arguments.
 
-use super::{dfsctl, health, locks, peers, status, summary, syncs, text, verified, Socket};
+use super::{Socket, dfsctl, health, locks, peers, status, summary, syncs, text, verified};
 use common::ctl::member::CtlToken;
 use common::ctl::{CtlRep, CtlVerified};
 use common::fs::NodeId;

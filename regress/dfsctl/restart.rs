@@ -15,7 +15,7 @@
 //! Tests dfsctl restart, which must work with the raftd of another release.
 
 use super::*;
-use common::imsg::{Message, IMSG_HEADER_SIZE, IMSG_VERSION};
+use common::imsg::{IMSG_HEADER_SIZE, IMSG_VERSION, Message};
 use std::io::Read;
 
 /// Returns the frame type and the payload of `msg`.

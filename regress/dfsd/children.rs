@@ -31,8 +31,8 @@ mod standby;
 
 use common::sys::mount::{blocks_lookups, detaches_dead};
 use dir::{
-    bin, chmod, copy_program, have_user, kill, skip_unless_root, skipped, text, wait_until, Dir,
-    Running,
+    Dir, Running, bin, chmod, copy_program, have_user, kill, skip_unless_root, skipped, text,
+    wait_until,
 };
 use std::fs;
 use std::os::unix::net::UnixStream;

@@ -23,7 +23,7 @@ mod built;
 mod dir;
 
 use common::log::reason;
-use dir::{chmod, copy_program, give_to_dfsd, have_user, skip_unless_root, skipped, text, Dir};
+use dir::{Dir, chmod, copy_program, give_to_dfsd, have_user, skip_unless_root, skipped, text};
 use std::fs;
 use std::io;
 use std::net::TcpListener;

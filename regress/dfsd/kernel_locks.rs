@@ -16,7 +16,7 @@
 //! uname(2) and sysinfo(2) stand for OpenBSD's sysctl(2).  standby.rs traces the parent's takeovers.
 
 use super::kernel::{start_traced, trace};
-use super::restart::{resends_requests, OpenFile};
+use super::restart::{OpenFile, resends_requests};
 use super::standby::{must_be_quiet, start_blocking, wait_for_standbys};
 use super::*;
 

@@ -15,8 +15,8 @@
 //! Tests the hand-over of a reload with broken programs and concurrent events, and with
 //! OpenBSD's path lookups.  cluster/programs/reload_options.py tests the options.
 
-use super::restart::{must_stop, resends_requests, OpenFile};
-use super::restart_faults::{must_fail, Node};
+use super::restart::{OpenFile, must_stop, resends_requests};
+use super::restart_faults::{Node, must_fail};
 use super::standby::{must_be_quiet, start_blocking, wait_for_standbys};
 use super::*;
 use std::process::{Child, Stdio};

@@ -14,7 +14,7 @@
 
 //! Tests dfsctl restart with broken programs, unusable configurations and concurrent events.
 
-use super::restart::{must_stop, resends_requests, restart, OpenFile};
+use super::restart::{OpenFile, must_stop, resends_requests, restart};
 use super::*;
 use std::net::TcpListener;
 use std::process::{Child, Stdio};

@@ -17,8 +17,8 @@
 
 use super::kernel::{start_traced, trace};
 use super::kernel_locks::is_sysctl;
-use super::restart::{must_stop, resends_requests, restart, OpenFile};
-use super::restart_faults::{must_fail, skip_if_sh_unblocks_signals, Node};
+use super::restart::{OpenFile, must_stop, resends_requests, restart};
+use super::restart_faults::{Node, must_fail, skip_if_sh_unblocks_signals};
 use super::*;
 
 pub fn wait_for_standbys(dfsd: &Running) {
@@ -127,11 +127,13 @@ fn a_blocked_standby_does_not_block_the_parent() {
     };
     // The next standby for raftd starts only once fused has been replaced.
     let gate = node.dir.path.join("gate");
-    assert!(Command::new("mkfifo")
-        .arg(&gate)
-        .status()
-        .expect("mkfifo")
-        .success());
+    assert!(
+        Command::new("mkfifo")
+            .arg(&gate)
+            .status()
+            .expect("mkfifo")
+            .success()
+    );
     node.install("raftd", &format!("read line <'{}'", gate.display()));
     kill(one(node.dfsd.children("raftd")), "KILL");
     let gate = fs::OpenOptions::new().write(true).open(gate).expect("open");

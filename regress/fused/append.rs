@@ -18,7 +18,7 @@
 #![forbid(unsafe_code)]
 
 use crate::raftd::Mode;
-use crate::{errno, forbid_spawn, mount, Mount, Options};
+use crate::{Mount, Options, errno, forbid_spawn, mount};
 use common::fs::FsError;
 use nix::errno::Errno;
 use std::fs::{self, File};

@@ -17,7 +17,7 @@
 #![forbid(unsafe_code)]
 
 use crate::raftd::Mode;
-use crate::{forbid_spawn, mount, output, wait_until, Mount, Options};
+use crate::{Mount, Options, forbid_spawn, mount, output, wait_until};
 use std::fs::{self, File};
 use std::process::Command;
 use std::thread;

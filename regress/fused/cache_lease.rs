@@ -16,10 +16,10 @@
 
 #![forbid(unsafe_code)]
 
-use crate::client::{fails, Client};
+use crate::client::{Client, fails};
 use crate::grants::LONG_TTL;
 use crate::raftd::Mode;
-use crate::{forbid_spawn, mount, on_linux, on_openbsd, scenarios, wait_until, Options};
+use crate::{Options, forbid_spawn, mount, on_linux, on_openbsd, scenarios, wait_until};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use std::thread;

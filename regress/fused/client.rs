@@ -17,15 +17,15 @@
 
 #![forbid(unsafe_code)]
 
-use crate::raftd::MockRaftd;
 use crate::Mount;
+use crate::raftd::MockRaftd;
+use nix::Result;
 use nix::dir::Dir;
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, AT_FDCWD};
+use nix::fcntl::{AT_FDCWD, OFlag};
 use nix::sys::stat::{FchmodatFlags, Mode, SFlag, UtimensatFlags};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, LinkatFlags, Uid, UnlinkatFlags};
-use nix::Result;
 use std::os::fd::{IntoRawFd, OwnedFd};
 
 /// The fields of stat(2) that the tests check.

@@ -16,9 +16,9 @@
 
 #![forbid(unsafe_code)]
 
-use crate::client::{fails, Client};
+use crate::client::{Client, fails};
 use crate::raftd::Mode;
-use crate::{forbid_spawn, openbsd, wait_until, OpenBsd, Options};
+use crate::{OpenBsd, Options, forbid_spawn, openbsd, wait_until};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use std::time::Duration;

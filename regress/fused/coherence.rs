@@ -19,7 +19,7 @@
 use crate::client::Client;
 use crate::grants::SHORT_TTL;
 use crate::raftd::Mode;
-use crate::{mount, scenarios, start, wait_until, Mount, Options};
+use crate::{Mount, Options, mount, scenarios, start, wait_until};
 use nix::fcntl::OFlag;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{Read, Seek, SeekFrom, Write};

@@ -16,8 +16,8 @@
 
 #![forbid(unsafe_code)]
 
-use crate::kernel::{u32_at, u32s, Op};
-use crate::{openbsd, Options};
+use crate::kernel::{Op, u32_at, u32s};
+use crate::{Options, openbsd};
 use nix::errno::Errno;
 
 #[test]

@@ -18,10 +18,10 @@
 #![forbid(unsafe_code)]
 
 use crate::client::Client;
-use crate::kernel::{u64_at, Op};
+use crate::kernel::{Op, u64_at};
 use crate::raftd::Mode;
 use crate::vnode::{OpenFile, PROCESSOR};
-use crate::{openbsd, wait_until, OpenBsd, Options};
+use crate::{OpenBsd, Options, openbsd, wait_until};
 use common::lookup::dirs::OPEN_MAX;
 use common::msg::Hang;
 use nix::errno::Errno;

@@ -18,7 +18,7 @@
 
 use crate::client::Client;
 use crate::raftd::Mode;
-use crate::{openbsd, Options};
+use crate::{Options, openbsd};
 use nix::fcntl::OFlag;
 
 #[test]

@@ -16,7 +16,7 @@
 
 #![forbid(unsafe_code)]
 
-use crate::{mount, wait_until, Options};
+use crate::{Options, mount, wait_until};
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;

@@ -16,9 +16,9 @@
 
 #![forbid(unsafe_code)]
 
-use crate::client::{fails, Client};
+use crate::client::{Client, fails};
 use crate::raftd::Mode;
-use crate::{errno, forbid_spawn, mount, scenarios, start, wait_until, Options};
+use crate::{Options, errno, forbid_spawn, mount, scenarios, start, wait_until};
 use common::fs::FsError;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg, OFlag};

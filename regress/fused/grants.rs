@@ -19,7 +19,7 @@
 use common::fs::InodeNo;
 use common::msg::FsOp;
 use common::xattr::ACL_ACCESS;
-use nix::time::{clock_gettime, ClockId};
+use nix::time::{ClockId, clock_gettime};
 use std::collections::HashMap;
 use std::time::Duration;
 

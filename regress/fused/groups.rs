@@ -19,9 +19,9 @@
 #![forbid(unsafe_code)]
 
 use crate::client::Client;
-use crate::kernel::{message, u32s, u64s, Op, RESTARTED};
+use crate::kernel::{Op, RESTARTED, message, u32s, u64s};
 use crate::sysctl_lock::SysctlLock;
-use crate::{openbsd, start, wait_until, OpenBsd, Options};
+use crate::{OpenBsd, Options, openbsd, start, wait_until};
 use common::fs::{Cred, KillPriv, S_IFREG};
 use common::load::Subject;
 use common::msg::FsOp;

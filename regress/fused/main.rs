@@ -53,9 +53,9 @@ use common::conf::{Mount as Conf, MountId};
 use common::fs::IO_MAX;
 use common::imsg::Imsgbuf;
 use common::msg::{
-    ChannelKind, FusedToParent, ParentToFused, BULK_BUF, CONTROL_BUF, PARENT_FRAME_MAX,
+    BULK_BUF, CONTROL_BUF, ChannelKind, FusedToParent, PARENT_FRAME_MAX, ParentToFused,
 };
-use common::sys::mount::{fuse_mount, fuse_open, unmount, MountFlags};
+use common::sys::mount::{MountFlags, fuse_mount, fuse_open, unmount};
 use common::sys::socket::{set_bufs, socketpair};
 use kernel::Device;
 use raftd::MockRaftd;

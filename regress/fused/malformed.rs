@@ -20,12 +20,12 @@
 
 #![forbid(unsafe_code)]
 
-use crate::client::{fails, Client};
-use crate::kernel::{message, u32_at, u32s, u64_at, u64s, Op, IN_HEADER};
+use crate::client::{Client, fails};
+use crate::kernel::{IN_HEADER, Op, message, u32_at, u32s, u64_at, u64s};
 use crate::raftd::Mode;
-use crate::{openbsd, unmounted, OpenBsd, Options};
-use nix::errno::Errno;
+use crate::{OpenBsd, Options, openbsd, unmounted};
 use nix::Result;
+use nix::errno::Errno;
 use std::thread;
 
 const UNKNOWN: u64 = 999_999;
@@ -176,7 +176,9 @@ fn nonexistent_inodes() {
     assert_eq!(call(Op::Read, &read), Errno::ESTALE);
     assert_eq!(call(Op::Readdir, &read), Errno::ESTALE);
     assert_eq!(call(Op::Fallocate, &fallocate(0, 10, 0)), Errno::ESTALE);
-    assert_eq!(call(Op::Lseek, &lseek(0, 3)), Errno::ESTALE);
+    if HAS_LSEEK {
+        assert_eq!(call(Op::Lseek, &lseek(0, 3)), Errno::ESTALE);
+    }
     assert_eq!(
         m.write_node(UNKNOWN, 5, b"bytes", 0).unwrap_err(),
         Errno::ESTALE
@@ -248,6 +250,9 @@ fn fallocate(offset: u64, len: u64, mode: u32) -> Vec<u8> {
     [u64s(&[0, offset, len]), u32s(&[mode, 0])].concat()
 }
 
+/// On OpenBSD, whose kernel sends no LSEEK, fuser answers it with EINVAL.
+const HAS_LSEEK: bool = cfg!(target_os = "linux");
+
 fn lseek(offset: i64, whence: u32) -> Vec<u8> {
     [u64s(&[0, offset as u64]), u32s(&[whence, 0])].concat()
 }
@@ -293,9 +298,12 @@ fn invalid_file_ranges_are_rejected() {
         (0, u32::MAX, Errno::EINVAL),
     ] {
         let answer = call(Op::Lseek, &lseek(offset, whence));
+        let want = if HAS_LSEEK { want } else { Errno::EINVAL };
         assert_eq!(fails(answer), want, "{offset} {whence}");
     }
-    assert_eq!(u64_at(&call(Op::Lseek, &lseek(10, 4)).unwrap(), 0), 5000);
+    if HAS_LSEEK {
+        assert_eq!(u64_at(&call(Op::Lseek, &lseek(10, 4)).unwrap(), 0), 5000);
+    }
     // A valid request works, although OpenBSD never sends one.
     call(Op::Fallocate, &fallocate(100, 50, 3)).unwrap();
     let mut want = [1; 5000];

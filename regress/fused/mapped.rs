@@ -17,7 +17,7 @@
 #![forbid(unsafe_code)]
 
 use crate::raftd::Mode;
-use crate::{mount, start, wait_until, Mount, Options};
+use crate::{Mount, Options, mount, start, wait_until};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;

@@ -17,10 +17,10 @@
 
 #![forbid(unsafe_code)]
 
-use crate::client::{fails, Client};
-use crate::kernel::{u32s, u64_at, u64s, Op};
+use crate::client::{Client, fails};
+use crate::kernel::{Op, u32s, u64_at, u64s};
 use crate::raftd::Mode;
-use crate::{forbid_spawn, openbsd, unmounted, wait_until, OpenBsd, Options};
+use crate::{OpenBsd, Options, forbid_spawn, openbsd, unmounted, wait_until};
 use common::fs::FsError;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;

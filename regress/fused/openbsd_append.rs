@@ -17,7 +17,7 @@
 #![forbid(unsafe_code)]
 
 use crate::client::Client;
-use crate::{openbsd, OpenBsd, Options};
+use crate::{OpenBsd, Options, openbsd};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use std::thread;

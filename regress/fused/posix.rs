@@ -16,8 +16,8 @@
 
 #![forbid(unsafe_code)]
 
-use crate::client::{fails, Client};
-use crate::{mount, openbsd, output, scenarios, wait_until, Options};
+use crate::client::{Client, fails};
+use crate::{Options, mount, openbsd, output, scenarios, wait_until};
 use common::fs::S_IFMT;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg, OFlag};
@@ -333,15 +333,17 @@ fn names_are_bytes() {
     };
     let odd = std::ffi::OsString::from_vec(vec![b'a', 0xff, b'\n']);
     fs::write(m.path("").join(&odd), b"odd").unwrap();
-    assert!(fs::read_dir(m.path(""))
-        .unwrap()
-        .any(|e| e.unwrap().file_name() == odd));
+    assert!(
+        fs::read_dir(m.path(""))
+            .unwrap()
+            .any(|e| e.unwrap().file_name() == odd)
+    );
 }
 
 #[cfg(target_os = "linux")]
 #[test]
 fn renames_with_flags() {
-    use nix::fcntl::{renameat2, RenameFlags, AT_FDCWD};
+    use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 
     let Some(m) = mount(Options::default()) else {
         return;
@@ -459,7 +461,7 @@ fn unlock_waits_for_timed_out_writes() {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_failed_direct_write_does_not_truncate() {
-    use nix::fcntl::{fcntl, FcntlArg};
+    use nix::fcntl::{FcntlArg, fcntl};
     use std::os::unix::fs::OpenOptionsExt;
     let Some(m) = mount(Options::default()) else {
         return;
@@ -564,8 +566,8 @@ fn page_cache_survives_close() {
 #[cfg(target_os = "linux")]
 #[test]
 fn fallocate_and_holes() {
-    use nix::fcntl::{fallocate, FallocateFlags};
-    use nix::unistd::{lseek, Whence};
+    use nix::fcntl::{FallocateFlags, fallocate};
+    use nix::unistd::{Whence, lseek};
     let Some(m) = mount(Options::default()) else {
         return;
     };

@@ -17,18 +17,18 @@
 
 #![forbid(unsafe_code)]
 
-use crate::grants::{boottime, Grants, Scope, LONG_TTL};
+use crate::grants::{Grants, LONG_TTL, Scope, boottime};
 use common::checksum;
 use common::fs::{
-    Attr, Cookie, Cred, Dirent, Fallocate, FallocateMode, FsError, InodeNo, KillPriv, ReqId,
-    SetAttr, SetTime, Statfs, Time, BLOCK, INLINE_MAX, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG, S_ISGID,
-    S_ISUID,
+    Attr, BLOCK, Cookie, Cred, Dirent, Fallocate, FallocateMode, FsError, INLINE_MAX, InodeNo,
+    KillPriv, ReqId, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG, S_ISGID, S_ISUID, SetAttr, SetTime, Statfs,
+    Time,
 };
 use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
 use common::load::{Order, Query, Report};
 use common::msg::{
-    CacheGrant, Claim, FsOp, FsRep, FusedToRaftd, Hang, LookedUp, RaftdToFused, CHECKSUMS_AT_OPEN,
-    FUSED_FRAME_MAX,
+    CHECKSUMS_AT_OPEN, CacheGrant, Claim, FUSED_FRAME_MAX, FsOp, FsRep, FusedToRaftd, Hang,
+    LookedUp, RaftdToFused,
 };
 use common::xattr::XattrMode;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -463,11 +463,12 @@ impl MockRaftd {
             cache,
         };
         self.send(&rep, fd, &bytes);
-        if let FsOp::Write { ino, .. } = op {
-            if spills && state.spilled(ino) {
-                let fd = state.descriptor(ino);
-                self.send(&RaftdToFused::Backing { ino, file: ino }, fd, &[]);
-            }
+        if let FsOp::Write { ino, .. } = op
+            && spills
+            && state.spilled(ino)
+        {
+            let fd = state.descriptor(ino);
+            self.send(&RaftdToFused::Backing { ino, file: ino }, fd, &[]);
         }
     }
 
@@ -782,11 +783,11 @@ impl MockRaftd {
         }
         if let Ok(FsRep::Written { .. }) = &rep {
             // A remote write can move inline data to a backing file.
-            if let FsOp::Write { ino, .. } = op {
-                if state.spilled(ino) {
-                    let fd = state.descriptor(ino);
-                    self.send(&RaftdToFused::Backing { ino, file: ino }, fd, &[]);
-                }
+            if let FsOp::Write { ino, .. } = op
+                && state.spilled(ino)
+            {
+                let fd = state.descriptor(ino);
+                self.send(&RaftdToFused::Backing { ino, file: ino }, fd, &[]);
             }
         }
         match rep.unwrap() {
@@ -1153,7 +1154,7 @@ impl State {
         }
         let names = match op {
             _ if inodes.is_empty() || !self.gets_ttls || !self.is_leased(&[]) => {
-                return CacheGrant::default()
+                return CacheGrant::default();
             }
             FsOp::LookupLeased { parent, .. }
             | FsOp::Create { parent, .. }
@@ -1296,7 +1297,7 @@ impl State {
         let inode = self.get_mut(ino)?;
         match (&inode.what, dir) {
             (Content::Dir { names, .. }, true) if !names.is_empty() => {
-                return Err(FsError::NotEmpty)
+                return Err(FsError::NotEmpty);
             }
             (Content::Dir { .. }, true) => inode.attr.nlink = 0,
             (Content::Dir { .. }, false) => return Err(FsError::IsDir),

@@ -16,7 +16,7 @@
 
 #![forbid(unsafe_code)]
 
-use crate::client::{fails, Client};
+use crate::client::{Client, fails};
 use crate::grants::SHORT_TTL;
 use crate::{forbid_spawn, scenarios};
 use nix::errno::Errno;

@@ -19,7 +19,7 @@
 
 #![forbid(unsafe_code)]
 
-use crate::{start, wait_until, OpenBsd};
+use crate::{OpenBsd, start, wait_until};
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Child, Command};

@@ -18,9 +18,9 @@
 
 use crate::client::Client;
 use crate::grants::SHORT_TTL;
-use crate::openbsd_append::{append_remotely, APPEND};
+use crate::openbsd_append::{APPEND, append_remotely};
 use crate::raftd::Mode;
-use crate::{openbsd, OpenBsd, Options};
+use crate::{OpenBsd, Options, openbsd};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use std::net::Shutdown;

@@ -31,14 +31,14 @@
 #![forbid(unsafe_code)]
 
 use crate::client::{Client, Space, Stat};
-use crate::kernel::{u32_at, u32s, u64_at, u64s, Device, Op};
+use crate::kernel::{Device, Op, u32_at, u32s, u64_at, u64s};
 use crate::raftd::MockRaftd;
 use crate::vnode_locks::{Lock, Locks};
 use common::fs::{InodeNo, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG};
-use common::lookup::dirs::{name_of, Request, BEGUN, GRACE, OPEN_MAX, REQUEST_LEN};
+use common::lookup::dirs::{BEGUN, GRACE, OPEN_MAX, REQUEST_LEN, Request, name_of};
+use nix::Result;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
-use nix::Result;
 use std::collections::HashMap;
 use std::io::{Read, Write};
 use std::os::fd::OwnedFd;
@@ -173,13 +173,13 @@ impl Vnodes {
             new.nlookup = 1;
             table.insert(node, vnode.clone());
             drop(table);
-            if node != ROOT {
-                if let Err(e) = self.device.call(Op::Getattr, node, uid, &[0; 16]) {
-                    new.stuck = true;
-                    let fault = format!("GETATTR of {node}, which is new: {e}");
-                    self.device.fault(fault);
-                    return Err(e);
-                }
+            if node != ROOT
+                && let Err(e) = self.device.call(Op::Getattr, node, uid, &[0; 16])
+            {
+                new.stuck = true;
+                let fault = format!("GETATTR of {node}, which is new: {e}");
+                self.device.fault(fault);
+                return Err(e);
             }
         }
         Ok(vnode)
@@ -214,8 +214,8 @@ impl Vnodes {
             S_IFDIR => Op::Releasedir,
             _ => Op::Release,
         };
-        for class in 0..3 {
-            if let Some(handle) = vnode.handles[class].take() {
+        for (class, handle) in vnode.handles.iter_mut().enumerate() {
+            if let Some(handle) = handle.take() {
                 let body = [u64s(&[handle.fh]), u32s(&[class as u32, 0]), u64s(&[0])];
                 let _ = self.device.call(op, node, 0, &body.concat());
             }

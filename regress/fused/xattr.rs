@@ -21,7 +21,7 @@ use crate::client::Client;
 use crate::grants::SHORT_TTL;
 use crate::kernel::{message, u32_at, u32s};
 use crate::raftd::Mode;
-use crate::{mount, openbsd, output, wait_until, Mount, OpenBsd, Options};
+use crate::{Mount, OpenBsd, Options, mount, openbsd, output, wait_until};
 use nix::errno::Errno;
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::Write;

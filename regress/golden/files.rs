@@ -27,7 +27,7 @@ use raftd::store::datadir::lineage::Lineage;
 use raftd::store::datadir::replaced_keys::ReplacedKeys;
 use raftd::store::datadir::scrub::{Progress, Stage};
 use raftd::store::indirect::IndirectRange;
-use raftd::store::{log_store, Store, StoreError, StoreOptions};
+use raftd::store::{Store, StoreError, StoreOptions, log_store};
 use std::fs;
 use std::path::Path;
 

@@ -23,7 +23,7 @@ use common::fs::NodeId;
 use raftd::fs::op::Op;
 use raftd::fs::payload::Payload;
 use raftd::peer::frame::Conn;
-use raftd::peer::handshake::{accept, Caller, LocalNode, PeerStatus, VERSIONS};
+use raftd::peer::handshake::{Caller, LocalNode, PeerStatus, VERSIONS, accept};
 use raftd::peer::tls::{Session, Tls};
 use raftd::peer::wire::{PeerMsg, Proposal, RequestId};
 use raftd::store::datadir::key;

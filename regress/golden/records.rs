@@ -20,20 +20,20 @@
 
 use crate::dir::Dir;
 use crate::sample::sample;
-use crate::samples::{hex, Samples};
+use crate::samples::{Samples, hex};
 use common::ctl::MemberRole;
 use common::fs::*;
 use common::lock::{LockKind, LockRange};
 use common::snapshot::{ClusterId, Grace, Schedule, SnapshotKind};
 use common::transaction::{Access, Condition, Expect, Step, Transaction, TreePath, Version};
-use common::xattr::{XattrMode, ACL_DEFAULT};
+use common::xattr::{ACL_DEFAULT, XattrMode};
 use raftd::fs::apply::{apply, apply_acknowledged, init};
 use raftd::fs::inode_set::InodeSet;
 use raftd::fs::op::{
     Command, Identity, LockRequest, Op, Origin, PermCheck, RenameHow, ReplaceStep, WriteAt,
 };
 use raftd::fs::payload::Payload;
-use raftd::fs::{batch, dirent, session, superblock, Verdict};
+use raftd::fs::{Verdict, batch, dirent, session, superblock};
 use raftd::meta::Meta;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

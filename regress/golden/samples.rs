@@ -15,7 +15,7 @@
 //! One .ok file: a line for each sample, with its name, a tab and its value.
 
 use std::collections::BTreeSet;
-use std::fs::{read_to_string, OpenOptions};
+use std::fs::{OpenOptions, read_to_string};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 

@@ -16,14 +16,14 @@
 //! sample is its type and its plan (sample.rs); the value is its bytes and its layout.
 
 use crate::sample::sample;
-use crate::samples::{hex, Samples};
+use crate::samples::{Samples, hex};
 use common::imsg::Message;
 use common::{ctl, hook, msg};
 use raftd::fs::{self, op};
 use raftd::peer::wire::PeerMsg;
 use raftd::store::types;
-use serde::de::DeserializeOwned;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
 
 struct Types {

@@ -17,7 +17,7 @@
 
 use common::imsg::{Imsgbuf, Message};
 use common::sys::socket;
-use nix::sys::resource::{getrlimit, setrlimit, Resource};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::process::Command;

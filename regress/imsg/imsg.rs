@@ -16,7 +16,7 @@
 //! mark, limits, versions, and garbage.
 
 use common::imsg::{
-    Imsg, ImsgError, Imsgbuf, Message, ReadStatus, IMSG_HEADER_SIZE, IMSG_VERSION, MAX_IMSGSIZE,
+    IMSG_HEADER_SIZE, IMSG_VERSION, Imsg, ImsgError, Imsgbuf, MAX_IMSGSIZE, Message, ReadStatus,
 };
 use common::sys::socket;
 use serde::{Deserialize, Serialize};

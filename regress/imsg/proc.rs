@@ -15,13 +15,13 @@
 //! Tests process handling by starting this program as a child, the way the daemons do.  It has its
 //! own main, because fork needs a single thread.
 
-use common::imsg::{Imsgbuf, Message, MAX_IMSGSIZE};
+use common::imsg::{Imsgbuf, MAX_IMSGSIZE, Message};
 use common::proc::{self, Exit, Pid};
 use common::sys::pledge::pledge_child;
-use common::sys::poll::{wait, PollFlags};
+use common::sys::poll::{PollFlags, wait};
 use common::sys::signal::{Signal, Signals};
 use common::sys::{daemon, mount, privilege, random, rlimit, socket};
-use nix::fcntl::{openat, OFlag};
+use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::Mode;
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;

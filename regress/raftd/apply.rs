@@ -22,19 +22,19 @@ mod attributes;
 use crate::dir::Dir;
 use bytes::Bytes;
 use common::fs::*;
-use common::xattr::{XattrMode, ACL_ACCESS, ACL_DEFAULT, CAPABILITY};
+use common::xattr::{ACL_ACCESS, ACL_DEFAULT, CAPABILITY, XattrMode};
 use raftd::fs::apply::{apply, init};
 use raftd::fs::inode::{self, Contents, Inode};
 use raftd::fs::op::{Command, Op, Origin, PermCheck, RenameHow, WriteAt};
 use raftd::fs::payload::Payload;
 use raftd::fs::quota::statfs;
 use raftd::fs::{
-    capacity, dirent, extent, orphan, recount, session, superblock, Change, DataOp, Effects,
-    OpError, Outcome, Reply, Verdict,
+    Change, DataOp, Effects, OpError, Outcome, Reply, Verdict, capacity, dirent, extent, orphan,
+    recount, session, superblock,
 };
 use raftd::meta::digest::DigestSum;
 use raftd::meta::versioned::RawAccess;
-use raftd::meta::{digest_of, schema, Meta, View};
+use raftd::meta::{Meta, View, digest_of, schema};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;

@@ -16,7 +16,7 @@
 //! Apply continues, and both the file and its remaining checksums are correct.
 
 use super::*;
-use common::checksum::{block_checksum, UNKNOWN, UNVERIFIED};
+use common::checksum::{UNKNOWN, UNVERIFIED, block_checksum};
 
 const INO: InodeNo = InodeNo(2);
 /// Checksums from block 1040 on are in the second block of the checksum file.

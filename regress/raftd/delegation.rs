@@ -18,9 +18,9 @@
 use super::global_delegation::command;
 use super::*;
 use raftd::fs::apply::{apply_acknowledged, speculate};
-use raftd::fs::delegation::{uses_current_rules, RESERVE_INODES, SINCE, SPECULATIVE_MAX};
+use raftd::fs::delegation::{RESERVE_INODES, SINCE, SPECULATIVE_MAX, uses_current_rules};
 use raftd::fs::inode_set::InodeSet;
-use raftd::fs::{superblock, Delegation};
+use raftd::fs::{Delegation, superblock};
 use raftd::peer::handshake::VERSIONS;
 use raftd::raft::read_lease::{LogProgress, WriteSet};
 use std::collections::VecDeque;

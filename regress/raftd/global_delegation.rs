@@ -18,7 +18,7 @@
 use super::*;
 use raftd::fs::apply::{apply_acknowledged, speculate};
 use raftd::fs::inode_set::InodeSet;
-use raftd::fs::{delegation, Delegation};
+use raftd::fs::{Delegation, delegation};
 
 impl Tree {
     /// Applies `op` as the next proposal of session `s`.

@@ -331,7 +331,7 @@ impl Twins {
         let inodes = vec![self.file.0];
         let ops = [unlink("f"), Op::ReleaseOrphans { inodes }, create("f")];
         self.append(ops.map(|op| (op, Vec::new())).into());
-        self.file = (InodeNo(self.file.0 .0 + 1), 0);
+        self.file = (InodeNo(self.file.0.0 + 1), 0);
         self.has_replayed = false;
         self.agree(self.log.len() as u64);
     }

@@ -17,6 +17,7 @@
 //! lock indexes are checked against the locks.
 
 use crate::dir::Dir;
+use LockKind::{Exclusive, Shared};
 use bytes::Bytes;
 use common::fs::*;
 use common::lock::{LockKind, LockRange};
@@ -29,7 +30,6 @@ use raftd::fs::{Change, Effects, Outcome, Reply, Verdict};
 use raftd::meta::Meta;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use LockKind::{Exclusive, Shared};
 
 mod dir;
 
@@ -671,10 +671,11 @@ fn the_files_of_a_database_are_lost_together() {
         (1..4).for_each(|file| t.locks(B, file, ranges[file], Shared));
         let session = t.sessions[1].0;
         t.free(Op::LapseLease { session }).0.unwrap();
-        assert!(t
-            .lock(A, wanted, ranges[wanted], Exclusive, false)
-            .0
-            .is_ok());
+        assert!(
+            t.lock(A, wanted, ranges[wanted], Exclusive, false)
+                .0
+                .is_ok()
+        );
         let found = lock::lost_files(&t.meta.read(), session).unwrap();
         assert_eq!(Vec::from_iter(found), t.files[lost]);
         t.check();

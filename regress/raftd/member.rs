@@ -15,10 +15,10 @@
 //! The member table: join tokens, unique node IDs, removal and forced recovery.
 
 use super::*;
+use FsError::{Exists, NotFound, NotOwner, Stale};
 use common::ctl::MemberRole as Role;
 use raftd::fs::op::{Identity, ReplaceStep, TokenHash};
 use raftd::fs::{member, node_name, replace};
-use FsError::{Exists, NotFound, NotOwner, Stale};
 
 const TOKEN: TokenHash = [7; 32];
 
@@ -150,9 +150,11 @@ fn removal_is_permanent() {
     let effects = t.effects(set(3, Role::Removed));
     let node = NodeId(3);
     let store = 3;
-    assert!(effects
-        .changes
-        .contains(&Change::StoreRetired { node, store }));
+    assert!(
+        effects
+            .changes
+            .contains(&Change::StoreRetired { node, store })
+    );
     invite(&mut t, TOKEN);
     assert_eq!(t.op(join(TOKEN, 3)), Err(NotOwner));
     let lost = replace::list(&t.meta.read()).unwrap();

@@ -16,8 +16,8 @@
 
 use super::*;
 use raftd::fs::superblock;
-use raftd::meta::schema::SUPERBLOCK;
 use raftd::meta::MetaError;
+use raftd::meta::schema::SUPERBLOCK;
 use std::io;
 
 const CHECKPOINTED: u64 = SESSION;

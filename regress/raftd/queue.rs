@@ -109,13 +109,16 @@ fn apply_waits_at_the_memory_limit() {
     );
     node.append(entries.clone());
     node.rt.block_on(async {
-        let mut apply = std::pin::pin!(node
-            .sm
-            .apply(stream::iter(entries.into_iter().map(|e| Ok((e, None))))));
+        let mut apply = std::pin::pin!(
+            node.sm
+                .apply(stream::iter(entries.into_iter().map(|e| Ok((e, None)))))
+        );
         while store.queues().memory() <= 32 << 20 {
-            assert!(tokio::time::timeout(Duration::from_millis(50), &mut apply)
-                .await
-                .is_err());
+            assert!(
+                tokio::time::timeout(Duration::from_millis(50), &mut apply)
+                    .await
+                    .is_err()
+            );
         }
         assert!(store.queues().memory() < 33 << 20);
         drop(paused);

@@ -16,8 +16,8 @@
 //! files while they change.
 
 use super::*;
-use raftd::fs::quota::{self, Quota};
 use FsError::{CrossTree, NoSpace, NotFound, Quota as Over};
+use raftd::fs::quota::{self, Quota};
 
 const B: usize = BLOCK as usize;
 

@@ -19,7 +19,7 @@
 use super::quarantine::kill_at_each_step;
 use super::*;
 use raftd::fs::superblock;
-use raftd::meta::schema::{key, FILE, INODE};
+use raftd::meta::schema::{FILE, INODE, key};
 use raftd::meta::versioned::RawAccess;
 use raftd::store::salvage;
 

@@ -16,7 +16,7 @@
 
 use super::snapshot_model::Model;
 use super::*;
-use common::snapshot::{Grace, Schedule, SnapshotKind, SNAPSHOTS_MAX};
+use common::snapshot::{Grace, SNAPSHOTS_MAX, Schedule, SnapshotKind};
 use common::transaction::TreePath;
 use raftd::fs::extent::EXTENT_BYTES;
 use raftd::fs::snapshot;

@@ -17,7 +17,7 @@
 
 use super::*;
 use common::snapshot::{DataOwner, SnapshotKind};
-use raftd::fs::extent::{SearchResult, EXTENT_BYTES};
+use raftd::fs::extent::{EXTENT_BYTES, SearchResult};
 use raftd::fs::{file, snapshot, xattr};
 
 /// The nonzero bytes of a file, by offset.

@@ -33,7 +33,7 @@ use openraft::{RaftLogReader, RaftSnapshotBuilder};
 use raftd::fs::inode::{self, Contents};
 use raftd::fs::op::{Command, Op, Origin, PermCheck, RenameHow, WriteAt};
 use raftd::fs::payload::Payload;
-use raftd::fs::{dirent, Change, Outcome, Reply, Verdict};
+use raftd::fs::{Change, Outcome, Reply, Verdict, dirent};
 use raftd::raft::config::{Raft, SnapshotData};
 use raftd::store::checkpoint::Checkpoint;
 use raftd::store::data::Data;
@@ -41,7 +41,7 @@ use raftd::store::datadir::known_peers::StoreId;
 use raftd::store::log_store::{self, LogStore};
 use raftd::store::state_machine::{Applied, StateMachine};
 use raftd::store::types::{Entry, EntryPayload, LogId, PeerNode, TypeConfig, Vote};
-use raftd::store::{wal, Store, StoreError, StoreOptions};
+use raftd::store::{Store, StoreError, StoreOptions, wal};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::future::Future;
@@ -685,7 +685,7 @@ fn child() {
             tokio::task::yield_now().await;
         }
     });
-    for at in at.. {
+    for at in at..u64::MAX {
         node.run(vec![random_entry(9, at)]);
         println!("at {}", at + 1);
     }

@@ -16,7 +16,7 @@
 
 use super::*;
 use common::transaction::{
-    Abort, Access, Condition, Expect, Step, Transaction, TreePath, Version, ITEMS_MAX,
+    Abort, Access, Condition, Expect, ITEMS_MAX, Step, Transaction, TreePath, Version,
 };
 use raftd::fs::inode_set::InodeSet;
 use raftd::raft::read_lease::Proposed;

@@ -16,11 +16,11 @@
 //! counters in between, and concurrent writes.
 
 use super::*;
+use FallocateMode::{Punch, Reserve, Zero};
 use raftd::fs::extent::{self, SearchResult};
 use raftd::fs::fallocate::rest;
 use raftd::fs::superblock;
-use raftd::fs::trim::{has_leftover, is_due, STEP};
-use FallocateMode::{Punch, Reserve, Zero};
+use raftd::fs::trim::{STEP, has_leftover, is_due};
 
 const GIB: u64 = 1 << 30;
 const GIB_BLOCKS: u64 = GIB / BLOCK;

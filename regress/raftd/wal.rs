@@ -35,7 +35,7 @@ use std::future::Future;
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::sync::{mpsc, Arc, Barrier};
+use std::sync::{Arc, Barrier, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -56,10 +56,10 @@ fn image(dir: &Path) -> Image {
         let path = dirent.unwrap().path();
         let name = PathBuf::from(path.file_name().unwrap());
         // A spare that is being created may be renamed meanwhile.
-        if let Ok(bytes) = fs::read(&path) {
-            if name != Path::new("new") {
-                image.insert(name, bytes);
-            }
+        if let Ok(bytes) = fs::read(&path)
+            && name != Path::new("new")
+        {
+            image.insert(name, bytes);
         }
     }
     image
@@ -160,7 +160,10 @@ fn block<F: Future>(future: F) -> F::Output {
 }
 
 /// Appends without waiting for the disk.
-fn start_append(log: &mut LogStore, entries: Vec<Entry>) -> impl Future<Output = io::Result<()>> {
+fn start_append(
+    log: &mut LogStore,
+    entries: Vec<Entry>,
+) -> impl Future<Output = io::Result<()>> + use<> {
     let (done, wait) = TypeConfig::oneshot();
     block(log.append(entries, IOFlushed::signal(done))).unwrap();
     async { wait.await.unwrap() }
@@ -961,8 +964,8 @@ fn fill(log: &mut LogStore) -> u64 {
             break;
         }
     }
-    let flushed = *log.flushed().borrow();
-    flushed
+
+    *log.flushed().borrow()
 }
 
 /// A stop after a purge was written, but before any segment was recycled.

@@ -17,8 +17,8 @@
 use crate::dir::Dir;
 use raftd::store::indirect::IndirectRange;
 use raftd::store::log_store::LogStore;
-use raftd::store::wal::scan::{scan, ScanItem};
-use raftd::store::wal::{Kind, WalError, ENTRY_MAX};
+use raftd::store::wal::scan::{ScanItem, scan};
+use raftd::store::wal::{ENTRY_MAX, Kind, WalError};
 use std::fs;
 
 const SIZE: usize = 64 << 10;

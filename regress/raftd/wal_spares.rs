@@ -14,9 +14,9 @@
 
 //! Tests which files of a damaged log are removed to make room for a new log.
 
-use super::{append, entry, image, open, restore, wait_until, Image};
+use super::{Image, append, entry, image, open, restore, wait_until};
 use crate::dir::Dir;
-use raftd::store::wal::{remove_spares, SegmentId};
+use raftd::store::wal::{SegmentId, remove_spares};
 use std::path::PathBuf;
 
 /// The newest segment that has records.

@@ -15,7 +15,7 @@
 //! Extended attributes and ACLs.
 
 use super::*;
-use common::xattr::{XATTRS_MAX, XATTR_LIST_MAX, XATTR_SIZE_MAX};
+use common::xattr::{XATTR_LIST_MAX, XATTR_SIZE_MAX, XATTRS_MAX};
 use raftd::fs::xattr;
 
 /// Encodes an ACL.  `perms` has the permissions of the owner, of users (with their IDs) and of

@@ -18,8 +18,8 @@
 
 #![forbid(unsafe_code)]
 
-use common::conf::{MountId, DEFAULTS};
-use common::ctl::{CtlAttach, CtlMount, CtlRep, CtlReq, CtlResult, CtlSummary, CTL_FRAME_MAX};
+use common::conf::{DEFAULTS, MountId};
+use common::ctl::{CTL_FRAME_MAX, CtlAttach, CtlMount, CtlRep, CtlReq, CtlResult, CtlSummary};
 use common::getopt::getopt;
 use common::imsg::{ImsgError, Imsgbuf};
 use common::sys::pledge::pledge;

@@ -16,7 +16,7 @@
 
 use super::parser::{Location, Parser};
 use super::print;
-use common::conf::{self, Conf, Group, Mount, Peer, Source, DEFAULTS};
+use common::conf::{self, Conf, DEFAULTS, Group, Mount, Peer, Source};
 use common::fs::NodeId;
 use common::hook::Hook;
 use common::log_warnx;

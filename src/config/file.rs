@@ -14,7 +14,7 @@
 
 //! Reads dfsd.conf, its included files and dfsd.key, after checking their owner and mode.
 
-use common::conf::{parse_hex, Secret};
+use common::conf::{Secret, parse_hex};
 use common::log::reason;
 use common::sys::privilege;
 use common::{log_warnx, text};

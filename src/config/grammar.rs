@@ -14,13 +14,13 @@
 
 //! The statements and options of dfsd.conf(5).
 
-use super::check::{add_mount, add_peer, restrict_snapshot_mount, Draft};
+use super::check::{Draft, add_mount, add_peer, restrict_snapshot_mount};
 use super::hook;
 use super::lex::Kind;
-use super::parser::{lookup, many, one, Keywords, Location, Parsed, Parser, Rule};
+use super::parser::{Keywords, Location, Parsed, Parser, Rule, lookup, many, one};
 use super::print;
 use super::value::show;
-use common::conf::{self, Group, Mount, MountId, Peer, SnapshotAccess, Source, DEFAULTS};
+use common::conf::{self, DEFAULTS, Group, Mount, MountId, Peer, SnapshotAccess, Source};
 use common::ctl::snapshot::Period;
 use common::fs::NodeId;
 use common::log::reason;

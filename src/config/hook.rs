@@ -14,7 +14,7 @@
 
 //! The `hook` statement: its options and their checks.
 
-use super::parser::{many, one, Location, Parsed, Parser, Rule};
+use super::parser::{Location, Parsed, Parser, Rule, many, one};
 use super::value::show;
 use common::conf::{self, Conf};
 use common::hook::{self, Hook, HookCommand, HookEvent, HookRule};
@@ -75,7 +75,7 @@ fn on(p: &mut Parser, options: &mut Options, at: &Location) -> Parsed<()> {
             return Err(p.error(
                 at,
                 format!("on {word}: not alarm, change, leader or quorum"),
-            ))
+            ));
         }
     };
     let first = *options.event.get_or_insert(event);

@@ -14,8 +14,8 @@
 
 //! A recursive descent parser for the tables of grammar.rs, with macros and error recovery.
 
-use super::file::{read_config, FileId};
-use super::lex::{is_macro_char, lex, Kind, Token};
+use super::file::{FileId, read_config};
+use super::lex::{Kind, Token, is_macro_char, lex};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::mem::replace;

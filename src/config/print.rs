@@ -15,7 +15,7 @@
 //! Formats a configuration for `dfsd -nv`, in a form that parses back to the same.  The patterns
 //! name every field, so that a new option does not compile until it is printed.
 
-use common::conf::{Conf, Mount, Peer, SnapshotAccess, Source, DEFAULTS};
+use common::conf::{Conf, DEFAULTS, Mount, Peer, SnapshotAccess, Source};
 use common::ctl::snapshot::Period;
 use common::hook::{Hook, HookCommand, HookEvent, HookRule};
 use std::net::SocketAddr;
@@ -159,11 +159,7 @@ fn print_hook(Hook { rule, command }: &Hook) -> String {
 }
 
 pub fn yesno(value: bool) -> &'static str {
-    if value {
-        "yes"
-    } else {
-        "no"
-    }
+    if value { "yes" } else { "no" }
 }
 
 /// Formats an address in the syntax of dfsd.conf.

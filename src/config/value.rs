@@ -16,7 +16,7 @@
 //! `what` names the statement or option for the error message.
 
 use super::host::first_address;
-use super::lex::{is_word_char, Kind};
+use super::lex::{Kind, is_word_char};
 use super::parser::{Location, Parsed, Parser};
 use super::print;
 use common::conf;

@@ -29,7 +29,7 @@ use common::hook::{
 use common::imsg::{ImsgError, Imsgbuf, Message, ReadStatus};
 use common::msg::PARENT_FRAME_MAX;
 use common::sys::pledge::pledge;
-use common::sys::poll::{boottime, PollFd, PollFlags};
+use common::sys::poll::{PollFd, PollFlags, boottime};
 use common::sys::signal::Signal::{SIGCHLD, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM};
 use common::sys::signal::Signals;
 use common::{fatal, fatalx, log, log_debug, log_info, log_warn, log_warnx, proc};

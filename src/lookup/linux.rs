@@ -24,10 +24,10 @@
 //! cannot reach, the kernel detaches the mounts below it, and getcwd(3) can fail there.
 
 use common::log::reason;
-use common::lookup::{Reach, DONE, PATH_LEN_MAX, STALE, UNANSWERED};
+use common::lookup::{DONE, PATH_LEN_MAX, Reach, STALE, UNANSWERED};
 use common::sys::lookup::stat_beneath;
 use common::sys::pledge::pledge_child;
-use common::sys::privilege::{become_user_with, drop_capabilities, Capability};
+use common::sys::privilege::{Capability, become_user_with, drop_capabilities};
 use common::{fatal, log_warnx, proc};
 use std::io::{BufRead, BufReader, Error, ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;

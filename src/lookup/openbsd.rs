@@ -23,7 +23,7 @@
 use crate::covered::open_dir;
 use common::fatal;
 use common::fs::InodeNo;
-use common::lookup::dirs::{name_of, Request, BEGUN, GRACE, OPEN_MAX, REQUEST_LEN};
+use common::lookup::dirs::{BEGUN, GRACE, OPEN_MAX, REQUEST_LEN, Request, name_of};
 use common::sys::dir::Dir;
 use common::sys::pledge::pledge;
 use common::sys::rlimit::raise_nofile;

@@ -22,13 +22,13 @@
 use super::lookup::Lookup;
 use super::slot::{Device, Running, Server, Session, Slot, State};
 use super::{Exec, Parent};
-use crate::child::{channel_pair, dup, Fused, START_LIMIT};
+use crate::child::{Fused, START_LIMIT, channel_pair, dup};
 use crate::mount;
 use crate::watchdog::WatchedDevice;
 use common::conf::{Mount, MountId};
 use common::ctl::CtlResult;
 use common::log::{log_verbose, reason};
-use common::msg::{ChannelKind, FusedToParent, MountKey, ParentToFused, BULK_BUF, CONTROL_BUF};
+use common::msg::{BULK_BUF, CONTROL_BUF, ChannelKind, FusedToParent, MountKey, ParentToFused};
 use common::proc::{Exit, Pid};
 use common::sys::mount::blocks_lookups;
 use common::{log_debug, log_info, log_warnx};

@@ -50,7 +50,7 @@
 //! `socket` as in the old configuration.
 
 use super::slot::{Device, Session};
-use crate::child::{dup, InheritedChild};
+use crate::child::{InheritedChild, dup};
 use crate::covered::Covered;
 use common::conf::{Conf, Mount, SnapshotAccess};
 use common::log::reason;
@@ -353,13 +353,8 @@ impl InheritedMount {
 impl Inherited {
     /// Reads and removes the variables.  Returns None unless this process follows dfsctl restart.
     pub fn take() -> Result<Option<Inherited>, String> {
-        let take_variable = |name: &str| {
-            let text = env::var(name).ok()?;
-            env::remove_var(name);
-            Some(text)
-        };
         let is_restart = env::var_os(VARIABLE).is_some();
-        let decode = || Inherited::decode(take_variable, process::take_inherited);
+        let decode = || Inherited::decode(process::take_variable, process::take_inherited);
         is_restart.then(decode).transpose()
     }
 

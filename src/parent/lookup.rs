@@ -15,7 +15,7 @@
 //! Starts the lookup process of each fused (src/lookup.rs), and on Linux starts it again when it
 //! dies.  On OpenBSD fused cannot serve without it and exits, and the successor gets a new one.
 
-use crate::child::{channel_pair, wait_until_confined, Fused, Starting};
+use crate::child::{Fused, Starting, channel_pair, wait_until_confined};
 use crate::lookup::FLAG;
 use common::conf::Mount;
 use common::log::reason;

@@ -47,7 +47,7 @@ mod standby;
 
 pub use inherit::Inherited;
 
-use crate::child::{dup, Child};
+use crate::child::{Child, dup};
 use crate::setup::{self, EMPTY};
 use crate::{config, discover, mount};
 use common::conf::{Conf, Mount, MountId, Secret};

@@ -20,9 +20,9 @@
 //! A mount cannot outlast the parent: the kernel aborts it when the last descriptor of its device
 //! closes (fuse_dev_release).
 
-use super::fused::{await_start, spawn};
-use super::slot::{AfterStop, Device, Running, Session, Slot, State, Stopping, BACKOFF_MIN};
 use super::Parent;
+use super::fused::{await_start, spawn};
+use super::slot::{AfterStop, BACKOFF_MIN, Device, Running, Session, Slot, State, Stopping};
 use crate::covered::Covered;
 use crate::mount::{self, Mounted};
 use crate::setup;
@@ -230,10 +230,11 @@ impl Parent {
 
     /// Completes a stop once both fused and the unmount helper have exited.
     pub fn finish_stop_if_done(&mut self, id: MountId) {
-        if let Some(State::Stopping(stop)) = self.mounts.get(&id).map(|slot| &slot.state) {
-            if stop.fused.is_none() && stop.unmount.is_none() {
-                self.finish_stop(id, stop.after);
-            }
+        if let Some(State::Stopping(stop)) = self.mounts.get(&id).map(|slot| &slot.state)
+            && stop.fused.is_none()
+            && stop.unmount.is_none()
+        {
+            self.finish_stop(id, stop.after);
         }
     }
 

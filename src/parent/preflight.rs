@@ -17,14 +17,14 @@
 
 use super::inherit::InUse;
 use super::raftd::config_messages;
-use super::{read_secret, Options};
-use crate::child::{exec_error, START_LIMIT};
+use super::{Options, read_secret};
+use crate::child::{START_LIMIT, exec_error};
 use crate::libexec;
 use crate::setup::{self, EMPTY};
 use common::conf::Conf;
-use common::imsg::{Imsgbuf, IMSG_VERSION};
+use common::imsg::{IMSG_VERSION, Imsgbuf};
 use common::log::reason;
-use common::msg::{ParentToRaftd, RaftdToParent, PARENT_FRAME_MAX};
+use common::msg::{PARENT_FRAME_MAX, ParentToRaftd, RaftdToParent};
 use common::proc;
 use common::sys::bind;
 use common::sys::mount::check_kernel;

@@ -14,7 +14,7 @@
 
 //! The parent's side of the channel to raftd, which authorizes control requests before forwarding.
 
-use super::{Parent, Stop, DEFER_LIMIT, STOP_LIMIT};
+use super::{DEFER_LIMIT, Parent, STOP_LIMIT, Stop};
 use crate::child::Child;
 use common::conf::Conf;
 use common::ctl::CtlResult;

@@ -16,7 +16,7 @@
 //! A control client is answered once the mounts that its reload starts serve or have failed.
 
 use super::inherit::MountOptions;
-use super::preflight::{check_fused, NEW_SOCKET};
+use super::preflight::{NEW_SOCKET, check_fused};
 use super::slot::{AfterStop, Slot};
 use super::{Exec, Parent, Stop};
 use crate::{config, setup};

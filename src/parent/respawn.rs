@@ -16,7 +16,7 @@
 //! mounts stay as they are: each fused waits, and asks for new channels.
 
 use super::slot::Slot;
-use super::{Parent, Stop, STOP_LIMIT};
+use super::{Parent, STOP_LIMIT, Stop};
 use crate::child::dup;
 use crate::{mount, setup};
 use common::log::log_verbose;

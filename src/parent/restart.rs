@@ -30,7 +30,7 @@
 use super::inherit::{Inherited, InheritedMount, MountOptions, Passed, Status};
 use super::slot::{AfterStop, Device, Running, Slot, State};
 use super::{Exec, Parent, SIGNALS, STOP_LIMIT};
-use crate::child::{dup, exec_error, Fused};
+use crate::child::{Fused, dup, exec_error};
 use crate::watchdog::WatchedDevice;
 use crate::{libexec, mount};
 use common::conf::MountId;

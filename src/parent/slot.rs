@@ -33,9 +33,9 @@
 //! next mount replaces it, or goes on top of it (`mount::detaches_dead`).  At shutdown, a mount
 //! whose covered directory is writable also stays: it is aborted after LINGER.
 
-use super::lookup::Lookup;
 use super::Stop;
-use crate::child::{dup, Fused};
+use super::lookup::Lookup;
+use crate::child::{Fused, dup};
 use crate::covered::Covered;
 use crate::mount;
 use crate::watchdog::WatchedDevice;
@@ -326,10 +326,10 @@ impl Slot {
 
     /// Stops supervising a fused that was sent HandOver, and keeps its session for a successor.
     pub fn pause(&mut self) {
-        if let State::Running(run) = &mut self.state {
-            if let Some(session) = run.session.take_if(|_| run.hand_over.is_some()) {
-                self.state = State::Paused(session);
-            }
+        if let State::Running(run) = &mut self.state
+            && let Some(session) = run.session.take_if(|_| run.hand_over.is_some())
+        {
+            self.state = State::Paused(session);
         }
     }
 

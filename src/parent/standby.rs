@@ -25,7 +25,7 @@
 
 use super::raftd::{self, Raftd};
 use super::slot::{Renewal, Server, Slot, State};
-use super::{fused, Exec, Parent, Stop, DEFER_LIMIT};
+use super::{DEFER_LIMIT, Exec, Parent, Stop, fused};
 use common::log_warnx;
 use common::msg::ParentToFused;
 use common::proc::{Exit, Pid};

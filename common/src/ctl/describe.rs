@@ -15,7 +15,7 @@
 //! The properties of each control request.  `CtlReq::describe` has no default arm, and neither do
 //! the matches that serve a `Report` or a `Loss`, so a forgotten case does not compile.
 
-use super::{audit::AuditReq, snapshot::Period, CtlReq};
+use super::{CtlReq, audit::AuditReq, snapshot::Period};
 use crate::{conf::Conf, fs::NodeId, getopt::shell_word, load::Query, snapshot::Schedule};
 use std::{net::SocketAddr, path::Path};
 

@@ -14,8 +14,8 @@
 
 //! The receiving half of a channel: splits the stream into frames and decodes them.
 
-use super::{check_attachments, Header, Imsg, ImsgError, Message, IMSG_HEADER_SIZE, TYPE_VERSION};
-use crate::sys::poll::{wait, PollFlags};
+use super::{Header, IMSG_HEADER_SIZE, Imsg, ImsgError, Message, TYPE_VERSION, check_attachments};
+use crate::sys::poll::{PollFlags, wait};
 use crate::sys::socket;
 use std::collections::VecDeque;
 use std::io::{self, IoSliceMut};

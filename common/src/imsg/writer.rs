@@ -14,8 +14,8 @@
 
 //! The sending half of a channel: encodes messages and queues them for the socket.
 
-use super::{check_attachments, Header, ImsgError, Message, IMSG_HEADER_SIZE, TYPE_VERSION};
-use crate::sys::poll::{wait, PollFlags};
+use super::{Header, IMSG_HEADER_SIZE, ImsgError, Message, TYPE_VERSION, check_attachments};
+use crate::sys::poll::{PollFlags, wait};
 use crate::sys::socket;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -269,7 +269,7 @@ impl<Tx: Message> ImsgWriter<Tx> {
 
     /// Shuts the socket down in both directions, which also wakes a blocked reader.
     pub fn shutdown(&self) -> io::Result<()> {
-        use nix::sys::socket::{shutdown, Shutdown};
+        use nix::sys::socket::{Shutdown, shutdown};
         Ok(shutdown(self.socket.as_raw_fd(), Shutdown::Both)?)
     }
 }

@@ -19,7 +19,7 @@
 //! of them pay in full, so a row lacks at most 2 / `SUBJECTS_MAX` of the total weight, and a subject
 //! with more than that is never missing.
 
-use super::{Load, Order, Query, Report, Requester, Row, Subject, ROWS, TABLES, WATCHERS_MAX};
+use super::{Load, Order, Query, ROWS, Report, Requester, Row, Subject, TABLES, WATCHERS_MAX};
 use crate::fs::InodeNo;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

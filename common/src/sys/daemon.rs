@@ -63,7 +63,8 @@ pub fn daemon() -> io::Result<()> {
     }
     // For the children, the pipe leads to the journal.
     if let Some(id) = stream_id(to.as_fd()).filter(|_| is_stderr_logged()) {
-        std::env::set_var(JOURNAL_STREAM, id);
+        // SAFETY: the process is single-threaded.
+        unsafe { std::env::set_var(JOURNAL_STREAM, id) };
     }
     unistd::setsid()?;
     unistd::chdir("/")?;

@@ -15,9 +15,9 @@
 //! System calls relative to an open directory, for a tree that other users may change meanwhile.
 //! A name is one component, and no call follows a symbolic link unless it says so.
 
-use crate::fs::{Attr, InodeNo, Time, S_IFMT};
+use crate::fs::{Attr, InodeNo, S_IFMT, Time};
 use nix::errno::Errno;
-use nix::fcntl::{openat, renameat, AtFlags, OFlag, AT_FDCWD};
+use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, openat, renameat};
 use nix::sys::stat::{self, FileStat, Mode, SFlag, UtimensatFlags};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{self, Gid, Uid, UnlinkatFlags};
@@ -138,7 +138,7 @@ impl Dir {
     /// Whether its file system is mounted nosuid, and whether nodev.
     #[cfg(target_os = "linux")]
     pub fn nosuid_nodev(&self) -> io::Result<(bool, bool)> {
-        use nix::sys::statvfs::{fstatvfs, FsFlags};
+        use nix::sys::statvfs::{FsFlags, fstatvfs};
         let flags = fstatvfs(&self.0)?.flags();
         let has = |flag| flags.contains(flag);
         Ok((has(FsFlags::ST_NOSUID), has(FsFlags::ST_NODEV)))

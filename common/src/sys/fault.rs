@@ -18,8 +18,8 @@
 //! A store through a map also raises SIGBUS when the disk is full.  That gets another marker.
 
 use super::signal::{self, Signal};
-use nix::sys::signal::{sigaction, SaFlags, SigAction, SigHandler, SigSet};
-use std::ffi::{c_int, CString};
+use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, sigaction};
+use std::ffi::{CString, c_int};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;

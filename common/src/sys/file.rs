@@ -68,7 +68,7 @@ pub fn read_uncached(_fd: impl AsFd, _buf: &mut [u8], _offset: u64) -> Option<io
 /// Enlarges the buffer of `fd` to `bytes`, if it is a smaller pipe and the system allows that.
 #[cfg(target_os = "linux")]
 pub fn enlarge_pipe(fd: impl AsFd, bytes: i32) {
-    use nix::fcntl::{fcntl, FcntlArg};
+    use nix::fcntl::{FcntlArg, fcntl};
     if fcntl(&fd, FcntlArg::F_GETPIPE_SZ).is_ok_and(|size| size < bytes) {
         let _ = fcntl(&fd, FcntlArg::F_SETPIPE_SZ(bytes));
     }

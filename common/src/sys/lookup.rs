@@ -22,8 +22,8 @@ use std::path::Path;
 /// cannot check its flags.
 #[cfg(target_os = "linux")]
 pub fn stat_beneath(top: &Path, path: &[u8]) -> io::Result<()> {
-    use nix::fcntl::{openat, OFlag, AT_FDCWD};
-    use nix::sys::stat::{fstat, Mode};
+    use nix::fcntl::{AT_FDCWD, OFlag, openat};
+    use nix::sys::stat::{Mode, fstat};
     let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     let mut at = openat(AT_FDCWD, top, flags, Mode::empty())?;
     let device = device_of(&at)?;

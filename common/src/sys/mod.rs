@@ -23,6 +23,7 @@
 //! | raftd/src/mount/write.rs   | whether the kernel checks ownership        |
 //! | regress/dfsd/dir.rs        | umount(8), and how file flags are cleared  |
 //! | regress/fused/append.rs    | whether the kernel passes O_APPEND on      |
+//! | regress/fused/malformed.rs | whether fuser decodes LSEEK                |
 //! | regress/fused/posix.rs     | calls that Linux alone has                 |
 //! | regress/imsg/proc.rs       | what can be seen of another process        |
 //!

@@ -16,7 +16,7 @@
 //! a request to a mount, which blocks on its fused.
 
 #[cfg(not(target_os = "openbsd"))]
-use nix::mount::{mount, MntFlags, MsFlags};
+use nix::mount::{MntFlags, MsFlags, mount};
 #[cfg(target_os = "openbsd")]
 use std::ffi::CString;
 use std::ffi::OsStr;
@@ -163,7 +163,7 @@ pub fn unmount(point: &Path) -> io::Result<()> {
 /// Keeps the mount at `point` busy until the descriptor is dropped, without sending it a request.
 #[cfg(not(target_os = "openbsd"))]
 pub fn pin(point: &Path) -> io::Result<OwnedFd> {
-    use nix::fcntl::{open, OFlag};
+    use nix::fcntl::{OFlag, open};
     use nix::sys::stat::Mode;
     let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     Ok(open(point, flags, Mode::empty())?)
@@ -254,7 +254,7 @@ mod ffi {
     pub const MNT_NOATIME: c_int = 0x8000;
     pub const MNT_FORCE: c_int = 0x80000;
 
-    extern "C" {
+    unsafe extern "C" {
         pub fn mount(
             fstype: *const c_char,
             dir: *const c_char,

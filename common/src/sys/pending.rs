@@ -122,7 +122,7 @@ impl Processes {
 
     /// Reads the file at `path` below /proc as text; None if it is missing or hidden.
     fn read(&self, path: &str) -> Option<String> {
-        use nix::fcntl::{openat, OFlag};
+        use nix::fcntl::{OFlag, openat};
         use nix::sys::stat::Mode;
         use std::io::Read;
         let file = openat(&self.0, path, OFlag::O_CLOEXEC, Mode::empty()).ok()?;
@@ -270,7 +270,7 @@ mod tests {
 
     #[test]
     fn proc_handle_exposes_only_processes() {
-        use nix::fcntl::{openat, OFlag};
+        use nix::fcntl::{OFlag, openat};
         use nix::sys::stat::Mode;
         use std::os::fd::AsRawFd;
         if !nix::unistd::geteuid().is_root() {

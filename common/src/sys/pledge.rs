@@ -71,8 +71,8 @@ pub fn pledge_tool_child(promises: &str) -> io::Result<()> {
 /// the caller, so a child makes the call, with arguments that the kernel rejects.
 #[cfg(target_os = "linux")]
 fn is_filtered(call: libc::c_long) -> bool {
-    use nix::sys::wait::{waitpid, WaitStatus};
-    use nix::unistd::{fork, ForkResult};
+    use nix::sys::wait::{WaitStatus, waitpid};
+    use nix::unistd::{ForkResult, fork};
     // SAFETY: the child only makes system calls, without valid pointers, and ends in _exit.
     let child = unsafe {
         match (libc::prctl(libc::PR_GET_SECCOMP) > 0).then(|| fork()) {

@@ -15,7 +15,7 @@
 //! poll(2), for event loops with few descriptors, and a clock for their deadlines.
 
 use nix::poll::PollTimeout;
-use nix::time::{clock_gettime, ClockId};
+use nix::time::{ClockId, clock_gettime};
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};

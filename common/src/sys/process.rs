@@ -18,12 +18,12 @@ pub mod job;
 
 use super::syslog::{self, NewChild};
 use nix::errno::Errno;
-use nix::fcntl::{fcntl, FcntlArg, FdFlag, OFlag};
-use nix::sys::socket::{getsockopt, sockopt, SockType};
-use nix::sys::stat::{fstat, SFlag};
+use nix::fcntl::{FcntlArg, FdFlag, OFlag, fcntl};
+use nix::sys::socket::{SockType, getsockopt, sockopt};
+use nix::sys::stat::{SFlag, fstat};
 use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
-use std::ffi::{c_char, c_int, CString, OsString};
+use std::ffi::{CString, OsString, c_char, c_int};
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
@@ -160,6 +160,15 @@ pub fn take_inherited(fd: RawFd) -> io::Result<OwnedFd> {
     let fd = unsafe { OwnedFd::from_raw_fd(fd) };
     fcntl(&fd, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC))?;
     Ok(fd)
+}
+
+/// Removes a variable that `exec` has passed on from the environment, and returns its value.  Call
+/// this only before the process has started a thread.
+pub fn take_variable(name: &str) -> Option<String> {
+    let value = std::env::var(name).ok()?;
+    // SAFETY: the process is single-threaded.
+    unsafe { std::env::remove_var(name) };
+    Some(value)
 }
 
 /// Moves `fd` to a number of 10 or more, clear of those that a new child assigns with dup2(2).

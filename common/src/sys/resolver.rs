@@ -15,15 +15,15 @@
 //! res_query(3), for record types that getaddrinfo(3) cannot fetch.  On Linux it needs musl or
 //! glibc 2.34, before which the function was in another library.
 
-use std::ffi::{c_char, c_int, CString};
+use std::ffi::{CString, c_char, c_int};
 use std::io;
 
 const CLASS_IN: c_int = 1;
 const ANSWER_MAX: usize = 16384;
 
-extern "C" {
+unsafe extern "C" {
     fn res_query(name: *const c_char, class: c_int, kind: c_int, buf: *mut u8, len: c_int)
-        -> c_int;
+    -> c_int;
 }
 
 /// Queries the DNS for records of the type `kind`, and returns the raw answer (RFC 1035).

@@ -14,7 +14,7 @@
 
 //! Sets the limits on open files and on core dumps, before privileges are dropped.
 
-use nix::sys::resource::{getrlimit, setrlimit, Resource};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use std::io;
 
 /// The highest limit for one process.  On OpenBSD it is an eighth of the system-wide kern.maxfiles,

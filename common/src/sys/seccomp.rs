@@ -374,7 +374,7 @@ fn opens_for_reading(arg: u8) -> Condition {
 mod tests {
     use super::*;
     use nix::sys::signal::Signal;
-    use nix::sys::wait::{waitpid, WaitStatus};
+    use nix::sys::wait::{WaitStatus, waitpid};
     use nix::unistd::Pid;
 
     /// Makes `call` in a child under `filters`.  Returns the errno, or the signal that killed it.

@@ -21,7 +21,7 @@ use libc::sem_t;
 use std::ffi::c_int;
 
 /// Replaces sem_open(3), and ignores its arguments: LMDB uses each semaphore as a mutex.
-#[no_mangle]
+#[unsafe(no_mangle)]
 extern "C" fn __wrap_sem_open() -> *mut sem_t {
     // SAFETY: the memory has the size of a sem_t, and is freed only if it is not returned.
     unsafe {
@@ -39,7 +39,7 @@ extern "C" fn __wrap_sem_open() -> *mut sem_t {
 /// # Safety
 ///
 /// `sem` comes from `__wrap_sem_open`, and is not used again.
-#[no_mangle]
+#[unsafe(no_mangle)]
 unsafe extern "C" fn __wrap_sem_close(sem: *mut sem_t) -> c_int {
     // SAFETY: guaranteed by the caller.
     unsafe {

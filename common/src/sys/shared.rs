@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Creates an empty memory object.
 #[cfg(not(target_os = "openbsd"))]
 pub fn create(_scratch: &Path) -> io::Result<OwnedFd> {
-    use nix::sys::memfd::{memfd_create, MFdFlags};
+    use nix::sys::memfd::{MFdFlags, memfd_create};
     Ok(memfd_create(c"dfsd", MFdFlags::MFD_CLOEXEC)?)
 }
 

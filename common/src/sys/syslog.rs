@@ -31,7 +31,7 @@ mod relay;
 use super::poll::{self, PollFd, PollFlags};
 use super::socket;
 use device::Device;
-use nix::sys::socket::{socketpair, AddressFamily, SockFlag, SockType};
+use nix::sys::socket::{AddressFamily, SockFlag, SockType, socketpair};
 use relay::Relay;
 use std::ffi::CString;
 use std::fs::File;
@@ -75,7 +75,7 @@ static IDENT: OnceLock<CString> = OnceLock::new();
 /// Set in a forked child, where descriptor 2 may be any file.
 static FORKED: OnceLock<()> = OnceLock::new();
 
-extern "C" {
+unsafe extern "C" {
     fn tzset();
 }
 
@@ -122,7 +122,7 @@ pub fn write(priority: Priority, line: &str) -> bool {
     match &mut *route() {
         Route::Parent(relay) if USES_RELAY => relay.write(priority, line),
         Route::Child(parent, device) if USES_RELAY => {
-            return write_child(parent, device, priority, line)
+            return write_child(parent, device, priority, line);
         }
         Route::Libc => {
             let line = CString::new(line).unwrap_or_default();
@@ -166,10 +166,8 @@ pub fn write_stderr(line: &str) {
 
 /// Waits as poll(2) does.  The parent also wakes for its children's lines, and relays them.
 pub fn poll(mut fds: Vec<PollFd<'_>>, timeout: Option<Duration>) -> io::Result<()> {
-    if USES_RELAY {
-        if let Route::Parent(relay) = &mut *route() {
-            return relay.poll(fds, timeout);
-        }
+    if USES_RELAY && let Route::Parent(relay) = &mut *route() {
+        return relay.poll(fds, timeout);
     }
     poll::poll(&mut fds, timeout).map(drop)
 }

@@ -39,7 +39,7 @@ mod os {
 
 #[cfg(not(target_os = "openbsd"))]
 mod os {
-    use std::ffi::{c_char, CStr};
+    use std::ffi::{CStr, c_char};
     use std::io;
     use std::path::Path;
     use std::sync::{Mutex, Once};
@@ -53,7 +53,7 @@ mod os {
 
     static AREA: Mutex<Option<Area>> = Mutex::new(None);
 
-    extern "C" {
+    unsafe extern "C" {
         static mut environ: *const *const c_char;
     }
 

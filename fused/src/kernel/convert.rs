@@ -23,7 +23,7 @@ use crate::ops::{AttrOut, DataReply, Dentry, FilePos, Reply};
 use crate::state::latency::Tag;
 use crate::util::EXITING;
 use common::fs::{
-    Attr, Cred, Fh, InodeNo, SetTime, Time, BLOCK, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG,
+    Attr, BLOCK, Cred, Fh, InodeNo, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG, SetTime, Time,
 };
 use common::lock::{LockKind, LockRange};
 use fuser::{

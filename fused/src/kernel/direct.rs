@@ -34,15 +34,15 @@ use super::serial::Serial;
 use crate::ops::interrupt::Call;
 use crate::ops::names::EntryOut;
 use crate::ops::{AttrOut, Caller, Dentry, Ops, Reply};
-use crate::state::latency::{Tag, METER};
+use crate::state::latency::{METER, Tag};
 use crate::util::EXITING;
 use common::fs::{Cred, InodeNo};
 use common::histogram::RequestClass;
 use common::load::Requester;
 use nix::errno::Errno;
 use std::ffi::CStr;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 const FUSE_LOOKUP: u32 = 1;
 const FUSE_FORGET: u32 = 2;

@@ -25,13 +25,13 @@ mod requests;
 mod serial;
 
 use self::convert::S_IFCHR;
-pub use self::handover::{hand_over, InitReplay};
+pub use self::handover::{InitReplay, hand_over};
 use self::notify::start_notifying;
 pub use self::relay::Sockets;
 use self::requests::Device;
-use crate::ops::{Ops, MAX_BACKGROUND};
-use crate::state::saved::{self, Inheritance};
+use crate::ops::{MAX_BACKGROUND, Ops};
 use crate::state::CacheMode;
+use crate::state::saved::{self, Inheritance};
 use crate::util::MUST_LINGER;
 use common::fs::{IO_MAX, S_IFMT};
 use common::log_debug;
@@ -40,8 +40,8 @@ use fuser::{Config, InitFlags, KernelConfig, Session, SessionACL, Version};
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The number of threads that read the device on Linux.
@@ -131,9 +131,9 @@ pub fn open(
 /// Handles INIT, and chooses the cache mode.  Returns whether FUSE_HANDLE_KILLPRIV_V2 is on.
 fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
     handover::save_init(config);
-    // fuser requests these by default.  With FUSE_ASYNC_DIO, the parts of a large append would arrive
-    // together, and be reordered.  FUSE_SETXATTR_EXT changes the layout of a request, which must
-    // stay the same when another release takes the mount over.
+    // fuser requests these by default.  With FUSE_ASYNC_DIO, the parts of a large append would
+    // arrive together, and be reordered.  FUSE_SETXATTR_EXT changes the layout of a request, which
+    // must stay the same when another release takes the mount over.
     config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO | InitFlags::FUSE_SETXATTR_EXT);
     // Ask for each feature separately, since the kernel may lack some.  FUSE_ATOMIC_O_TRUNC is left
     // out: it would truncate a file before the kernel checks whether it is being executed.

@@ -21,14 +21,14 @@
 
 use super::raw::{expire_entry, inval_entry, inval_inode, prune, store_last_byte};
 use crate::ops::Ops;
-use crate::state::invalidate::{EntryWork, InodeInval, INODE_THREADS, NO_NAME};
+use crate::state::invalidate::{EntryWork, INODE_THREADS, InodeInval, NO_NAME};
 use crate::util::spawn;
 use common::fs::InodeNo;
 use common::{log_debug, log_warn};
 use std::fs::File;
 use std::io;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
@@ -48,8 +48,10 @@ pub(super) fn start_notifying(ops: &Arc<Ops>, raw: &Arc<File>) {
     let start = |name, notify: fn(&Arc<Ops>, &Arc<File>)| {
         let ops = ops.clone();
         let raw = raw.clone();
-        spawn(name, move || loop {
-            notify(&ops, &raw);
+        spawn(name, move || {
+            loop {
+                notify(&ops, &raw);
+            }
         });
     };
     for _ in 0..INODE_THREADS {

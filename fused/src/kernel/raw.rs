@@ -38,7 +38,7 @@
 
 use super::convert::generation;
 use crate::ops::Ops;
-use common::fs::{Attr, InodeNo, BLOCK};
+use common::fs::{Attr, BLOCK, InodeNo};
 use std::fs::File;
 use std::io::{self, IoSlice, Write as _};
 use std::ops::Range;

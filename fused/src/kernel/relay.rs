@@ -29,18 +29,18 @@
 //!
 //! The most frequent requests and their replies bypass the socket and fuser (`Direct`).
 
-use crate::ops::errno::RESTART;
 use crate::ops::Ops;
-use crate::state::saved::{self, Fact, Inheritance, Saved, REQUEST_MAX};
+use crate::ops::errno::RESTART;
+use crate::state::saved::{self, Fact, Inheritance, REQUEST_MAX, Saved};
 use crate::util::{lock, spawn};
 use common::fatal;
-use common::fs::{InodeNo, IO_MAX};
+use common::fs::{IO_MAX, InodeNo};
 use common::sys::mount::LOSES_PARENTS;
 use common::sys::shared::read_into;
 use common::sys::socket::set_bufs;
 use nix::errno::Errno;
 use nix::sys::socket::{
-    getsockopt, recv, socketpair, sockopt, AddressFamily, MsgFlags, SockFlag, SockType,
+    AddressFamily, MsgFlags, SockFlag, SockType, getsockopt, recv, socketpair, sockopt,
 };
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
@@ -240,7 +240,7 @@ impl Relay {
                 Err(e) if e.kind() == ErrorKind::Interrupted => continue,
                 Ok(0) | Err(_) if is_destroyed => break,
                 Err(e) if e.raw_os_error() == Some(libc::ENODEV) => {
-                    return self.pass_to_fuser(&destroy_request())
+                    return self.pass_to_fuser(&destroy_request());
                 }
                 Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
                 read => read?,

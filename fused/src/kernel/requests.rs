@@ -21,8 +21,9 @@
 //! log entry anyway, because the source may have changed by the time of a replay.  ACCESS is not
 //! sent, as the kernel checks permissions.  All that OpenBSD sends is implemented.
 //!
-//! fuser also answers ENOSYS to a request that it cannot parse.  It ends the session at a truncated
-//! header, and panics if the length in a header, a WRITE or an IOCTL is wrong.
+//! fuser also answers ENOSYS to a request that it cannot parse, EINVAL to an unknown file type, lock
+//! type or whence, and ENXIO to a negative LSEEK.  It ends the session at a truncated header, and
+//! panics if the length in a header, a WRITE or an IOCTL is wrong.
 
 mod device;
 mod ioctl;
@@ -39,11 +40,11 @@ use super::handover::{is_resent, stop_if_asked};
 use super::raw::readdir_size;
 use super::serial::{self, Serial};
 use super::{negotiate, relay};
+use crate::ops::Ops;
 use crate::ops::abandon::Changed;
 use crate::ops::data::OpenOut;
 use crate::ops::interrupt::CallKind;
-use crate::ops::Ops;
-use common::fs::{Fh, KillPriv, SetAttr, Statfs, BLOCK, NAME_MAX, S_IFDIR, S_IFREG};
+use common::fs::{BLOCK, Fh, KillPriv, NAME_MAX, S_IFDIR, S_IFREG, SetAttr, Statfs};
 use common::histogram::RequestClass as Class;
 use common::lock::{LockInfo, LockKind, LockRange};
 use fuser::{

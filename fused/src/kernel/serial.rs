@@ -15,15 +15,15 @@
 //! Serializes replies for OpenBSD.  Its kernel finds a request in a list, remembers the preceding
 //! entry, and may sleep before it unlinks the request; a concurrent reply can free that entry.
 //!
-//! fuser has no such lock.  The only reply that it sends by itself to that kernel after INIT is the
-//! one to DESTROY, and `close` makes that the last one.
+//! fuser has no such lock.  It replies by itself only to DESTROY, which `close` makes the last reply,
+//! and to an invalid request.  The relay writes those replies under its own lock.
 
 use super::relay;
 use crate::state::latency::{self, Tag};
 use crate::util::lock;
 use common::histogram::RequestClass;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 /// Held while a reply is written.  True after `close`.

@@ -20,18 +20,18 @@
 //! if that shows every thread.
 
 use super::{Caller, Ops};
-use crate::state::access::{overriding_capabilities, Access, CAP_CHOWN};
 use crate::state::CacheMode;
+use crate::state::access::{Access, CAP_CHOWN, overriding_capabilities};
 use crate::util::lock;
 use common::fs::{Cred, Fh, InodeNo, KillPriv};
 use common::sys::pending::Processes;
 use nix::errno::Errno;
-use nix::fcntl::{openat, OFlag};
+use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::Mode;
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::{read_to_string, Read};
+use std::io::{Read, read_to_string};
 use std::time::{Duration, Instant};
 
 /// The IDs of a thread that cannot be examined.  It has no privileges.

@@ -27,18 +27,20 @@ use common::msg::{CacheGrant, FsOp, FsRep, FusedToRaftd, RaftdToFused};
 use common::{fatal, fatalx, log_debug};
 use nix::errno::Errno;
 use std::os::fd::OwnedFd;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Starts the thread that reads one channel from raftd.  When both threads have ended and dropped
 /// `asker`, fused asks the parent for new channels.
 pub(super) fn start(ops: &Arc<Ops>, mut reader: Reader, asker: impl Send + 'static) {
     let ops = ops.clone();
-    spawn("raftd", move || loop {
-        match reader.recv_blocking() {
-            Ok(Some(imsg)) => dispatch_raftd(&ops, imsg),
-            Ok(None) | Err(ImsgError::Truncated) => return drop(asker),
-            Err(e) => fatal!(e, "raftd: cannot receive"),
+    spawn("raftd", move || {
+        loop {
+            match reader.recv_blocking() {
+                Ok(Some(imsg)) => dispatch_raftd(&ops, imsg),
+                Ok(None) | Err(ImsgError::Truncated) => return drop(asker),
+                Err(e) => fatal!(e, "raftd: cannot receive"),
+            }
         }
     });
 }

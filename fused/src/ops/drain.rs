@@ -29,7 +29,7 @@
 //! | Linux before 6.16 | writeback beyond the limit of background requests |
 //! | OpenBSD | calls that wait for a locked vnode, which no signal ends |
 
-use super::{Locked, Ops, Ticket, Wake, MAX_BACKGROUND};
+use super::{Locked, MAX_BACKGROUND, Ops, Ticket, Wake};
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::ReqId;

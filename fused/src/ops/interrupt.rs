@@ -207,16 +207,18 @@ impl<R> Drop for Tracked<R> {
 /// It sleeps while there are none.
 pub fn start(ops: &Arc<Ops>) {
     let ops = ops.clone();
-    spawn("interrupts", move || loop {
-        let mut table = lock(&ops.calls.table);
-        table.is_watching = table.calls.values().any(OpenCall::is_watched);
-        while !table.is_watching {
-            table = wait(&ops.calls.wake, table);
+    spawn("interrupts", move || {
+        loop {
+            let mut table = lock(&ops.calls.table);
+            table.is_watching = table.calls.values().any(OpenCall::is_watched);
+            while !table.is_watching {
+                table = wait(&ops.calls.wake, table);
+            }
+            drop(table);
+            std::thread::sleep(TICK);
+            ops.examine_calls();
+            ops.end_calls();
         }
-        drop(table);
-        std::thread::sleep(TICK);
-        ops.examine_calls();
-        ops.end_calls();
     });
 }
 

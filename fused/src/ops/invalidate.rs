@@ -22,7 +22,7 @@ use crate::state::{CacheMode, Outdated};
 use crate::util::lock;
 use common::fs::{Cred, InodeNo};
 use common::msg::FusedToRaftd;
-use std::sync::{atomic::Ordering, Arc};
+use std::sync::{Arc, atomic::Ordering};
 use std::time::Instant;
 
 impl Ops {

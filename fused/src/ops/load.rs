@@ -18,10 +18,10 @@
 //! it may have exited by the end of the query.  On OpenBSD another thread does that (process_table.rs),
 //! and until it has, the thread counts as a process without a name.
 
-use super::process_table::{ProcessTable, RECENT};
 use super::Ops;
-use crate::state::latency::METER;
+use super::process_table::{ProcessTable, RECENT};
 use crate::state::CacheMode;
+use crate::state::latency::METER;
 use crate::util::lock;
 use common::fs::Fh;
 use common::load::{Process, Query, Report, Requester, Subject};
@@ -93,10 +93,10 @@ impl Ops {
 /// counted, by their processes.  raftd adds up the rows that are then equal.
 fn name_threads(report: &mut Report, table: &ProcessTable) {
     for row in &mut report.rows {
-        if let Subject::Process(Requester { process, .. }) = &mut row.subject {
-            if let Some(thread) = process.filter(|it| it.command() == UNNAMED) {
-                *process = table.known_process(thread.pid);
-            }
+        if let Subject::Process(Requester { process, .. }) = &mut row.subject
+            && let Some(thread) = process.filter(|it| it.command() == UNNAMED)
+        {
+            *process = table.known_process(thread.pid);
         }
     }
 }

@@ -50,14 +50,14 @@ use self::locks::Locks;
 use self::names::Names;
 use self::process_table::ProcessTable;
 use self::takeover::Takeover;
-use crate::raftd::{free_spare_buffers, RaftdChannel};
+use crate::raftd::{RaftdChannel, free_spare_buffers};
+use crate::state::CacheMode;
 use crate::state::changes::RecentChanges;
 use crate::state::handle::Handles;
 use crate::state::inode::Inodes;
 use crate::state::invalidate::Invalidations;
 use crate::state::read_lease::ReadLease;
 use crate::state::ttl::Ttl;
-use crate::state::CacheMode;
 use crate::util::{lock, spawn};
 use common::conf::Mount;
 use common::fs::{Attr, Cred, Fh, FsError, InodeNo, ReqId};
@@ -326,9 +326,11 @@ pub fn start(ops: &Arc<Ops>) {
     let timer = ops.clone();
     spawn("timer", move || timer.run_timer());
     interrupt::start(ops);
-    spawn("trim", || loop {
-        std::thread::sleep(TRIM_INTERVAL);
-        free_spare_buffers();
-        common::sys::memory::trim_heap();
+    spawn("trim", || {
+        loop {
+            std::thread::sleep(TRIM_INTERVAL);
+            free_spare_buffers();
+            common::sys::memory::trim_heap();
+        }
     });
 }

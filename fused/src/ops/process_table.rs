@@ -114,19 +114,21 @@ impl Table {
 /// Starts the thread.  Where the kernel is only simulated, `proc` stands for its process table.
 pub fn start(ops: &Arc<Ops>, proc: Option<Processes>) {
     let ops = ops.clone();
-    spawn("processes", move || loop {
-        let mut table = lock(&ops.process_table.table);
-        while table.queries.is_empty() && table.wanted.is_empty() {
-            table = wait(&ops.process_table.has_work, table);
-        }
-        let queries = std::mem::take(&mut table.queries);
-        let wanted = std::mem::take(&mut table.wanted);
-        drop(table);
-        for query in queries {
-            ops.answer_query(query, proc.as_ref());
-        }
-        for (thread, process) in list(&wanted, proc.as_ref()) {
-            lock(&ops.process_table.table).remember(thread, Some(process));
+    spawn("processes", move || {
+        loop {
+            let mut table = lock(&ops.process_table.table);
+            while table.queries.is_empty() && table.wanted.is_empty() {
+                table = wait(&ops.process_table.has_work, table);
+            }
+            let queries = std::mem::take(&mut table.queries);
+            let wanted = std::mem::take(&mut table.wanted);
+            drop(table);
+            for query in queries {
+                ops.answer_query(query, proc.as_ref());
+            }
+            for (thread, process) in list(&wanted, proc.as_ref()) {
+                lock(&ops.process_table.table).remember(thread, Some(process));
+            }
         }
     });
 }

@@ -14,7 +14,7 @@
 
 //! Permission checks that the kernel leaves out, or may have made with an old mode.
 
-use common::fs::{Attr, SetAttr, SetTime, S_IFDIR, S_IFMT};
+use common::fs::{Attr, S_IFDIR, S_IFMT, SetAttr, SetTime};
 use serde::{Deserialize, Serialize};
 
 /// The permission bits.
@@ -93,11 +93,10 @@ const ENTRY_LEN: usize = 8;
 /// and the user or group ID of each entry.
 fn entries(acl: &[u8]) -> impl Iterator<Item = (u16, u32, u32)> + '_ {
     let body = acl.get(HEADER_LEN..).unwrap_or_default();
-    body.chunks_exact(ENTRY_LEN).filter_map(|entry| {
-        let [a, b, perm, _, id @ ..] = <[u8; ENTRY_LEN]>::try_from(entry).ok()?;
+    let (entries, _) = body.as_chunks::<ENTRY_LEN>();
+    entries.iter().map(|&[a, b, perm, _, id @ ..]| {
         let tag = u16::from_le_bytes([a, b]);
-        let id = u32::from_le_bytes(id);
-        Some((tag, u32::from(perm), id))
+        (tag, u32::from(perm), u32::from_le_bytes(id))
     })
 }
 

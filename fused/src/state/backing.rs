@@ -23,8 +23,8 @@
 
 use crate::util::lock;
 use common::checksum::{self, UNKNOWN};
-use common::fs::{InodeNo, BLOCK};
-use common::msg::{CHECKSUMS_AT_OPEN, CHECKSUM_WINDOW};
+use common::fs::{BLOCK, InodeNo};
+use common::msg::{CHECKSUM_WINDOW, CHECKSUMS_AT_OPEN};
 use common::sys::file::read_uncached;
 use std::collections::BTreeMap;
 use std::fs::File;

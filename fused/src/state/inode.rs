@@ -18,17 +18,17 @@
 mod backing;
 mod saved;
 
+use super::Outdated;
 use super::access::Access;
 use super::backing::Backing;
 use super::invalidate::{Invalidations, NO_NAME};
 use super::kernel_cache::KernelCache;
 use super::pending::Pending;
-use super::readahead::{FillId, ReadPlan, Readahead, READAHEAD_INODES_MAX};
+use super::readahead::{FillId, READAHEAD_INODES_MAX, ReadPlan, Readahead};
 use super::saved::{Fact, Saved};
 use super::ttl::Ttl;
-use super::Outdated;
 use common::fs::{
-    atime_due, Attr, Fh, InodeNo, ReqId, Time, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG, S_ISGID, S_ISUID,
+    Attr, Fh, InodeNo, ReqId, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG, S_ISGID, S_ISUID, Time, atime_due,
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, Range};

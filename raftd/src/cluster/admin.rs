@@ -18,8 +18,8 @@
 
 use super::address;
 use super::membership::{
-    can_spare, commit, find_member, has_left, has_voter_slot, is_member, is_reachable_from,
-    is_voter, member_table, rejoins_as, wait_until, TIMEOUT,
+    TIMEOUT, can_spare, commit, find_member, has_left, has_voter_slot, is_member,
+    is_reachable_from, is_voter, member_table, rejoins_as, wait_until,
 };
 use super::recover::EXPELLED;
 use crate::env::clock::timeout;

@@ -36,14 +36,14 @@
 //! from another address.  A member that has missed a peer's rekey cannot verify that peer's
 //! replies, so multicast finds the peer only after the member has learned the new key.
 
-use crate::env::clock::{sleep, sleep_until, timeout_at, Instant};
+use crate::env::clock::{Instant, sleep, sleep_until, timeout_at};
 use crate::env::net::UdpSocket;
 use crate::env::random::random_u64;
 use crate::env::task::spawn;
 use crate::peer::Peers;
 use crate::store::datadir::key;
 use bytes::Buf;
-use common::conf::{Conf, Source, DEFAULTS};
+use common::conf::{Conf, DEFAULTS, Source};
 use common::ctl::CtlSource;
 use common::fs::NodeId;
 use common::log::reason;
@@ -57,7 +57,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
-use tokio::sync::{watch, Notify};
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
 /// The interval between searches doubles, within these bounds, while a member is missing.

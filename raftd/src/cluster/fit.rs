@@ -17,9 +17,9 @@
 use crate::fs::{quota, superblock};
 use crate::meta::MetaResult;
 use crate::peer::wire::SpaceNeeded;
-use crate::store::{reserves, Store};
+use crate::store::{Store, reserves};
 use common::conf::Conf;
-use common::fs::{InodeNo, BLOCK};
+use common::fs::{BLOCK, InodeNo};
 use common::log::reason;
 
 const MB: u64 = 1 << 20;

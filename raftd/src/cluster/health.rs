@@ -23,14 +23,14 @@
 //! An unhealthy node still stands for election if no voter is healthy, or if there is no leader: it
 //! may be the only node with the newest entries.
 
-use super::membership::{is_reachable_from, POLL_INTERVAL};
-use crate::env::clock::{sleep, tick, Instant};
+use super::membership::{POLL_INTERVAL, is_reachable_from};
+use crate::env::clock::{Instant, sleep, tick};
 use crate::env::task::block_in_place;
 use crate::fs::capacity;
 use crate::peer::frame;
 use crate::raft::config::Raft;
-use crate::raft::transfer::{transfer_leadership, Target};
-use crate::raft::{vote_guard, Consensus};
+use crate::raft::transfer::{Target, transfer_leadership};
+use crate::raft::{Consensus, vote_guard};
 use crate::util::Mutex;
 use common::fs::NodeId;
 use common::timing::{HEARTBEAT, LEADER_HEARD, LEADER_LEASE};

@@ -30,15 +30,15 @@
 //! If this node has no chain that the member can verify, the member accepts it only once a third
 //! node, which the member knows, is up.
 
-use super::membership::{find_member, is_departing, POLL_INTERVAL};
+use super::membership::{POLL_INTERVAL, find_member, is_departing};
 use crate::env::clock::{sleep, tick};
 use crate::env::task::block_in_place;
 use crate::fs::op::Identity;
 use crate::peer::handshake;
 use crate::peer::wire::PeerMsg;
-use crate::raft::submit::may_write;
 use crate::raft::Consensus;
-use crate::store::datadir::certificate::{self, Certificate, CHAIN_MAX};
+use crate::raft::submit::may_write;
+use crate::store::datadir::certificate::{self, CHAIN_MAX, Certificate};
 use crate::store::datadir::key::PublicKey;
 use crate::util::invalid;
 use common::fs::NodeId;

@@ -26,8 +26,8 @@
 //! The new node then restarts and copies the file system (repair/resync.rs).  If the reply is lost
 //! it may ask again: its key identifies it.
 
-use super::membership::{current_members, has_voter_slot, member_table, TIMEOUT};
-use super::token::{fingerprint, is_revoked, sha256, Token};
+use super::membership::{TIMEOUT, current_members, has_voter_slot, member_table};
+use super::token::{Token, fingerprint, is_revoked, sha256};
 use super::{address, fit, introduce};
 use crate::env::clock::{now, timeout};
 use crate::env::net::TcpStream;
@@ -38,11 +38,11 @@ use crate::peer::frame::Conn;
 use crate::peer::handshake::{self, NO_NODE_ID};
 use crate::peer::wire::{Denied, JoinReq, Joined, PeerMsg, RequestId};
 use crate::raft::Consensus;
+use crate::store::Store;
 use crate::store::datadir::key::PublicKey;
 use crate::store::fs_error;
-use crate::store::Store;
 use crate::util::invalid;
-use common::conf::{is_cluster_name, Conf};
+use common::conf::{Conf, is_cluster_name};
 use common::ctl::MemberRole;
 use common::fs::{FsError, NodeId};
 use common::log::reason;
@@ -187,7 +187,7 @@ pub async fn admit(
     let (id, request) = match frame? {
         Some((id, PeerMsg::Join(request))) => (id, request),
         Some((_, PeerMsg::Introduce { addr, chain })) => {
-            return introduce::accept(consensus, key, addr, &chain)
+            return introduce::accept(consensus, key, addr, &chain);
         }
         _ => return Err(invalid("expected a join request")),
     };

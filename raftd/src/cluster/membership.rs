@@ -14,9 +14,9 @@
 
 //! Queries about the members, and single changes of the Raft membership.
 
-use crate::env::clock::{sleep, Instant};
+use crate::env::clock::{Instant, sleep};
 use crate::fs::op::{Identity, Op};
-use crate::fs::{member, Member};
+use crate::fs::{Member, member};
 use crate::peer::wire::PeerMsg;
 use crate::raft::Consensus;
 use crate::session::expiry;

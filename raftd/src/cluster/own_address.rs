@@ -19,9 +19,9 @@
 
 use super::{address, admin};
 use crate::env::clock::{sleep, tick, timeout};
-use crate::peer::handshake::{reaches_self, STAGGER};
-use crate::peer::wire::Location;
 use crate::peer::Peers;
+use crate::peer::handshake::{STAGGER, reaches_self};
+use crate::peer::wire::Location;
 use crate::raft::Consensus;
 use common::conf::Conf;
 use common::ctl::health::CtlProblem;

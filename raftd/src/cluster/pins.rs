@@ -19,7 +19,7 @@
 //! it has caught up.  Such pins have an address, like those from the table.  A pin without one comes
 //! from a handshake, and may be newer than the table.
 
-use super::membership::{member_table, TIMEOUT};
+use super::membership::{TIMEOUT, member_table};
 use crate::env::task::block_in_place;
 use crate::fs::op::Identity;
 use crate::raft::Consensus;

@@ -19,15 +19,15 @@
 //! if a majority of the remaining ones is up.
 
 use super::membership::{
-    can_spare, change_membership, commit, has_locks, is_caught_up, is_departing, is_member,
-    is_voter, member_table, own_addr, rejoins_as, RemovedVoters, POLL_INTERVAL, TIMEOUT,
+    POLL_INTERVAL, RemovedVoters, TIMEOUT, can_spare, change_membership, commit, has_locks,
+    is_caught_up, is_departing, is_member, is_voter, member_table, own_addr, rejoins_as,
 };
 use super::version::{lacks_identity, new_identity, next_cluster_version};
 use super::{pins, rekey, replace};
-use crate::env::clock::{tick, timeout, Instant};
+use crate::env::clock::{Instant, tick, timeout};
 use crate::env::task::block_in_place;
 use crate::fs::op::{Identity, Op, ReplaceStep};
-use crate::fs::{member, Member};
+use crate::fs::{Member, member};
 use crate::peer::wire::PeerMsg;
 use crate::raft::Consensus;
 use crate::store::datadir::known_peers::StoreId;
@@ -366,9 +366,10 @@ fn keep_links(consensus: &Consensus) {
     peers.keep_links(&members, &voters);
     voters.retain(|id| !peers.view(*id).is_some_and(|p| p.is_witness));
     // A node that has only just joined knows no voters yet.
-    if !voters.is_empty() && !known_peers.has_voters(&voters) {
-        if let Err(e) = block_in_place(|| known_peers.set_voters(&voters)) {
-            log_warn!(e, "peers");
-        }
+    if !voters.is_empty()
+        && !known_peers.has_voters(&voters)
+        && let Err(e) = block_in_place(|| known_peers.set_voters(&voters))
+    {
+        log_warn!(e, "peers");
     }
 }

@@ -18,13 +18,13 @@
 //! hears from a known peer that it is no longer a member records that on disk and restarts.  From
 //! then on it neither stands for election nor accepts peers, so it is part of no quorum.
 
-use super::membership::{has_left, member_table, wait_until, POLL_INTERVAL, TIMEOUT};
-use crate::env::clock::{sleep, tick, Instant};
+use super::membership::{POLL_INTERVAL, TIMEOUT, has_left, member_table, wait_until};
+use crate::env::clock::{Instant, sleep, tick};
 use crate::env::exit;
 use crate::env::task::block_in_place;
+use crate::peer::PeerView;
 use crate::peer::handshake::NO_NODE_ID;
 use crate::peer::wire::{Candidate, LogId, PeerMsg, Vote};
-use crate::peer::PeerView;
 use crate::raft::Consensus;
 use crate::store::datadir::known_peers::StoreId;
 use common::ctl::MemberRole;
@@ -129,7 +129,7 @@ async fn check_log_is_newest(consensus: &Consensus, nodes: &[NodeId]) -> Result<
                 return Err(format!(
                     "node {node} may have a newer log, and did not reply: \
                      try again once dfsctl status shows it as up, or if it is lost"
-                ))
+                ));
             }
         }
     }

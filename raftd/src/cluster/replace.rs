@@ -24,9 +24,9 @@
 //! resync, and is then promoted.  The leader takes the steps, from reconcile.rs.
 
 use super::membership::{
-    self, change_membership, commit, is_member, is_voter, RemovedVoters, POLL_INTERVAL, TIMEOUT,
+    self, POLL_INTERVAL, RemovedVoters, TIMEOUT, change_membership, commit, is_member, is_voter,
 };
-use crate::env::clock::{sleep, Instant};
+use crate::env::clock::{Instant, sleep};
 use crate::fs::member;
 use crate::fs::op::{Op, ReplaceStep};
 use crate::fs::replace::{self, Replacement};

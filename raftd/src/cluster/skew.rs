@@ -20,8 +20,8 @@
 
 use super::membership::POLL_INTERVAL;
 use crate::env::clock::{sleep, tick};
-use crate::raft::transfer::{transfer_leadership, Target};
 use crate::raft::Consensus;
+use crate::raft::transfer::{Target, transfer_leadership};
 use common::log_warnx;
 use std::time::Duration;
 

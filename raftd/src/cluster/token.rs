@@ -18,7 +18,7 @@
 //! is the beginning of the hash of its secret, so the ID admits no node.
 
 use super::admin;
-use super::membership::{commit, own_addr, TIMEOUT};
+use super::membership::{TIMEOUT, commit, own_addr};
 use crate::env::clock::now;
 use crate::env::random::random_u64;
 use crate::fs::op::{Op, TokenHash};
@@ -26,11 +26,11 @@ use crate::fs::token as records;
 use crate::raft::Consensus;
 use crate::store::datadir::key::PublicKey;
 use crate::store::fs_error;
-use common::conf::{is_cluster_name, parse_hex, Conf};
+use common::conf::{Conf, is_cluster_name, parse_hex};
 use common::ctl::member::CtlToken;
 use common::fs::{FsError, NodeId};
 use common::log_info;
-use ring::digest::{digest, SHA256};
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 

@@ -25,15 +25,15 @@
 //! holds from the start, `raise_to_lowest` goes there at once.  Otherwise the leader does so later.
 
 use super::membership::{POLL_INTERVAL, TIMEOUT};
-use crate::env::clock::{sleep, timeout, Instant};
+use crate::env::clock::{Instant, sleep, timeout};
 use crate::env::random::random_u64;
 use crate::fs::op::Op;
 use crate::fs::payload::Payload;
 use crate::fs::{identity, revoked};
 use crate::peer::handshake::VERSIONS;
 use crate::peer::wire::{PeerMsg, Proposal};
-use crate::raft::submit::submit;
 use crate::raft::Consensus;
+use crate::raft::submit::submit;
 use common::fs::NodeId;
 use common::identity::ClusterId;
 use common::{log_debug, log_info, log_warnx};

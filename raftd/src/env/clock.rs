@@ -21,7 +21,7 @@
 //! | `unix_time`, `now` | yes; can be set  | timestamps and token lifetime |
 
 use common::fs::Time;
-use nix::time::{clock_gettime, ClockId};
+use nix::time::{ClockId, clock_gettime};
 use std::future::IntoFuture;
 use std::io;
 use std::sync::LazyLock;

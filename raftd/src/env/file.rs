@@ -17,16 +17,16 @@
 pub mod drive;
 pub mod inodes;
 
-use super::clock::{sleep_blocking, Instant};
-use crate::util::{ignore_missing, invalid, outer_path, Mutex};
+use super::clock::{Instant, sleep_blocking};
+use crate::util::{Mutex, ignore_missing, invalid, outer_path};
 use common::fs::BLOCK;
 use common::log_warn;
 use common::sys::file::{LOST, O_DIRECT};
 use nix::errno::Errno;
-use nix::sys::statvfs::{statvfs, Statvfs};
+use nix::sys::statvfs::{Statvfs, statvfs};
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs::{read_dir, read_to_string, remove_file, rename, File, OpenOptions};
+use std::fs::{File, OpenOptions, read_dir, read_to_string, remove_file, rename};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

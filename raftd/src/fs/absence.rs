@@ -38,7 +38,7 @@ use super::error::OpResult;
 use super::execution::Execution;
 use super::inode_set::InodeSet;
 use super::{delegation, session};
-use crate::meta::schema::{key, ABSENT};
+use crate::meta::schema::{ABSENT, key};
 use crate::meta::{MetaResult, View, WriteView};
 use common::fs::{FsError, InodeNo, SessionId};
 

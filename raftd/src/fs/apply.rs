@@ -28,7 +28,7 @@ use super::superblock::{self, Superblock};
 use super::{absence, delegation, lock, minfree, revoked, session, trim};
 use crate::meta::versioned::RawAccess;
 use crate::meta::{MetaResult, View, WriteView};
-use common::fs::{Cred, FsError, InodeNo, SessionId, Time, S_IFDIR};
+use common::fs::{Cred, FsError, InodeNo, S_IFDIR, SessionId, Time};
 use common::transaction::Abort;
 
 /// The raw access of `init`: a store without a superblock has no snapshots.

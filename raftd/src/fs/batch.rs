@@ -33,7 +33,7 @@ use super::op::{Command, Op, WriteAt};
 use super::payload::Payload;
 use bytes::Bytes;
 use common::encoding::EncodeError;
-use common::fs::{InodeNo, Time, FILE_MAX};
+use common::fs::{FILE_MAX, InodeNo, Time};
 use common::lock::LockRange;
 use std::io;
 

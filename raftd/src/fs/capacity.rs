@@ -15,8 +15,8 @@
 //! The disk capacities that nodes report through the log, and their minimum.
 
 use super::superblock::Capacity;
-use crate::meta::schema::{key, CAPACITY, DISK_PRESSURE, EVICTED};
-use crate::meta::{decode, MetaResult, View, WriteView};
+use crate::meta::schema::{CAPACITY, DISK_PRESSURE, EVICTED, key};
+use crate::meta::{MetaResult, View, WriteView, decode};
 use common::fs::NodeId;
 
 pub fn reported(v: &View<'_>, node: NodeId) -> MetaResult<Option<Capacity>> {

@@ -28,7 +28,7 @@ use super::payload::Payload;
 use super::snapshot::Overwrite;
 use crate::meta::{MetaError, MetaResult};
 use common::fs::{
-    FsError, InodeNo, KillPriv, TreeNo, BLOCK, FILE_MAX, INLINE_MAX, S_IFDIR, S_IFREG,
+    BLOCK, FILE_MAX, FsError, INLINE_MAX, InodeNo, KillPriv, S_IFDIR, S_IFREG, TreeNo,
 };
 use std::ops::Range;
 

@@ -39,8 +39,8 @@ use super::error::OpResult;
 use super::execution::Execution;
 use super::inode_set::InodeSet;
 use super::{lock, member, revoked, session, superblock};
-use crate::meta::schema::{key, GLOBAL_DELEGATION, INO_RANGE, PARTIAL_DELEGATIONS};
-use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
+use crate::meta::schema::{GLOBAL_DELEGATION, INO_RANGE, PARTIAL_DELEGATIONS, key};
+use crate::meta::{MetaError, MetaResult, View, WriteView, decode};
 use common::fs::{FsError, InodeNo, NodeId, SessionId};
 use std::ops::Range;
 

@@ -16,10 +16,10 @@
 //! Cookies only increase, so concurrent changes cannot make a readdir resume at the wrong place.
 
 use super::error::OpResult;
-use super::inode::{self, kind_bits, kind_byte, Contents, Inode};
+use super::inode::{self, Contents, Inode, kind_bits, kind_byte};
 use crate::meta::schema::{BY_COOKIE, BY_NAME};
 use crate::meta::versioned::{RawAccess, VersionedKey};
-use crate::meta::{decode, number, MetaError, MetaResult, View, WriteView};
+use crate::meta::{MetaError, MetaResult, View, WriteView, decode, number};
 use common::fs::{Attr, Cookie, Dirent, FsError, InodeNo, NAME_MAX, S_IFDIR};
 use serde::{Deserialize, Serialize};
 

@@ -18,8 +18,8 @@
 
 use crate::meta::schema::EXTENT;
 use crate::meta::versioned::RawAccess;
-use crate::meta::{number, MetaError, MetaResult, View, WriteView};
-use common::fs::{InodeNo, BLOCK};
+use crate::meta::{MetaError, MetaResult, View, WriteView, number};
+use common::fs::{BLOCK, InodeNo};
 use std::array;
 use std::collections::BTreeMap;
 use std::ops::Range;

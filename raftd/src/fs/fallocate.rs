@@ -23,12 +23,12 @@ use super::data_queue::Unshared;
 use super::effects::Reply;
 use super::error::OpResult;
 use super::execution::Execution;
-use super::extent::{self, find_data, find_hole, SearchResult, EXTENT_BYTES};
+use super::extent::{self, EXTENT_BYTES, SearchResult, find_data, find_hole};
 use super::inode::{self, Contents, Inode};
 use super::snapshot::Overwrite;
 use super::trim;
 use crate::meta::{MetaError, MetaResult};
-use common::fs::{Fallocate, FallocateMode, FsError, InodeNo, BLOCK, FILE_MAX, INLINE_MAX};
+use common::fs::{BLOCK, FILE_MAX, Fallocate, FallocateMode, FsError, INLINE_MAX, InodeNo};
 use std::ops::Range;
 
 /// Most ranges beyond the end of a file that one entry preallocates again.

@@ -25,10 +25,10 @@
 //! A file has at most one owner, its only writer.  Its number comes from the counter of inodes and
 //! is never reused, and its data version only rises.
 
-use super::inode::{self, inode_key, Inode};
-use crate::meta::schema::{key, FILE};
+use super::inode::{self, Inode, inode_key};
+use crate::meta::schema::{FILE, key};
 use crate::meta::versioned::RawAccess;
-use crate::meta::{decode, MetaResult, View, WriteView};
+use crate::meta::{MetaResult, View, WriteView, decode};
 use common::fs::InodeNo;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -25,10 +25,10 @@ use super::capacity;
 use super::effects::DataOp;
 use super::error::OpResult;
 use super::execution::Execution;
-use super::file::{is_copy, FileNo};
+use super::file::{FileNo, is_copy};
 use crate::meta::schema::FILE_LIMITS;
 use crate::meta::{MetaResult, View, WriteView};
-use common::fs::{FsError, NodeId, BLOCK};
+use common::fs::{BLOCK, FsError, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

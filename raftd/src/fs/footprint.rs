@@ -113,7 +113,7 @@ impl Op {
 }
 
 /// The edit of `op` or, for a transaction, those of its steps in the state `v`.
-pub fn edits<'o>(v: &View<'_>, op: &'o Op) -> MetaResult<impl Iterator<Item = Edit<'o>>> {
+pub fn edits<'o>(v: &View<'_>, op: &'o Op) -> MetaResult<impl Iterator<Item = Edit<'o>> + use<'o>> {
     let steps = match op.describe() {
         Class::ByPath(transaction) => step_edits(v, transaction)?,
         _ => Vec::new(),

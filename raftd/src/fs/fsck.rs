@@ -26,19 +26,19 @@ pub mod files;
 pub mod snapshots;
 
 use super::data_queue::DataQueue;
-use super::dirent::{self, decode_listed, name_key, NameRecord, FIRST_COOKIE};
+use super::dirent::{self, FIRST_COOKIE, NameRecord, decode_listed, name_key};
 use super::execution::{ExecOptions, Execution};
 use super::extent::{self, Allocation};
-use super::inode::{self, kind_bits, Contents, Inode};
+use super::inode::{self, Contents, Inode, kind_bits};
 use super::op::{Command, Op};
 use super::payload::Payload;
 use super::quota::Quota;
-use super::{apply, file, superblock, trim, Effects};
+use super::{Effects, apply, file, superblock, trim};
 use crate::meta::pages::LostKeys;
-use crate::meta::schema::{self, key, key2, QUOTA, QUOTA_SCAN, SUPERBLOCK};
+use crate::meta::schema::{self, QUOTA, QUOTA_SCAN, SUPERBLOCK, key, key2};
 use crate::meta::versioned::RawAccess;
-use crate::meta::{decode, number, Meta, MetaResult, WriteView};
-use common::fs::{Cookie, Cred, InodeNo, Time, TreeNo, S_IFDIR, S_IFREG, S_ISGID, S_ISUID};
+use crate::meta::{Meta, MetaResult, WriteView, decode, number};
+use common::fs::{Cookie, Cred, InodeNo, S_IFDIR, S_IFREG, S_ISGID, S_ISUID, Time, TreeNo};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 

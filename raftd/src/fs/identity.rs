@@ -20,7 +20,7 @@
 //! handles do.
 
 use super::execution::Execution;
-use super::{delegation, inode, revoked, OpResult};
+use super::{OpResult, delegation, inode, revoked};
 use crate::meta::schema::{IDENTITY, ORIGINS};
 use crate::meta::{MetaResult, View};
 use common::fs::{FsError, InodeNo, SessionId, Time};

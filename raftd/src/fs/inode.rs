@@ -19,10 +19,10 @@
 use super::error::OpResult;
 use crate::meta::schema::INODE;
 use crate::meta::versioned::{RawAccess, VersionedKey};
-use crate::meta::{decode, number, MetaError, MetaResult, View, WriteView};
+use crate::meta::{MetaError, MetaResult, View, WriteView, decode, number};
 use common::fs::{
-    as_bytes, Attr, Cookie, Cred, FsError, InodeNo, KillPriv, Time, TreeNo, BLOCK, INLINE_MAX,
-    S_IFDIR, S_IFLNK, S_IFMT, S_ISGID, S_ISUID,
+    Attr, BLOCK, Cookie, Cred, FsError, INLINE_MAX, InodeNo, KillPriv, S_IFDIR, S_IFLNK, S_IFMT,
+    S_ISGID, S_ISUID, Time, TreeNo, as_bytes,
 };
 use serde::{Deserialize, Serialize};
 

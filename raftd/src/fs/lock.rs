@@ -26,7 +26,7 @@
 
 mod expiry;
 
-pub use expiry::{has_lost, is_displaced, is_lapsed, lapsed_rivals, lost_files, LAPSE_SINCE};
+pub use expiry::{LAPSE_SINCE, has_lost, is_displaced, is_lapsed, lapsed_rivals, lost_files};
 pub(super) use expiry::{is_fenced, may_be_displaced};
 
 use super::effects::{Change, Reply};
@@ -36,8 +36,8 @@ use super::lock_limit::{self, Class};
 use super::op::LockRequest;
 use super::session::SessionRecord;
 use super::{inode, member, session};
-use crate::meta::schema::{key, LOCKS, LOCK_MOUNT, LOCK_WAITER};
-use crate::meta::{decode, number, MetaError, MetaResult, View};
+use crate::meta::schema::{LOCK_MOUNT, LOCK_WAITER, LOCKS, key};
+use crate::meta::{MetaError, MetaResult, View, decode, number};
 use common::fs::{FsError, InodeNo, NodeId, SessionId};
 use common::lock::{LockKind, LockRange};
 use serde::{Deserialize, Serialize};
@@ -407,10 +407,10 @@ impl Execution<'_, '_> {
         let before = get(self.tx, ino)?;
         let mut locks = before.clone();
         locks.remove_range(owner, range);
-        if let Some(split) = locks.held.last().filter(|_| locks.len() > before.len()) {
-            if !lock_limit::admits(self.tx, split.class(), before.len(), 1)? {
-                return Err(FsError::NoLocks.into());
-            }
+        if let Some(split) = locks.held.last().filter(|_| locks.len() > before.len())
+            && !lock_limit::admits(self.tx, split.class(), before.len(), 1)?
+        {
+            return Err(FsError::NoLocks.into());
         }
         self.grant(&mut locks);
         Ok(self.put_locks(ino, &before, &locks)?)

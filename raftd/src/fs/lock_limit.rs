@@ -26,7 +26,7 @@
 //! most.  Below cluster version `SINCE`, the limits for everyone are 1024 and 65536.
 
 use super::member;
-use crate::meta::schema::{key, LOCK_COUNT, USER_LOCK_COUNT};
+use crate::meta::schema::{LOCK_COUNT, USER_LOCK_COUNT, key};
 use crate::meta::{MetaResult, View, WriteView};
 use std::collections::BTreeMap;
 

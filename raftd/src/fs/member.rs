@@ -31,8 +31,8 @@ use super::execution::Execution;
 use super::op::{Identity, ReplaceStep, TokenHash};
 use super::session::OrphanRelease;
 use super::{capacity, file_limit, overwrite, rekey, replace, session, token};
-use crate::meta::schema::{key, CLUSTER_VERSION, MEMBER, RECOVERY};
-use crate::meta::{decode, MetaResult, View};
+use crate::meta::schema::{CLUSTER_VERSION, MEMBER, RECOVERY, key};
+use crate::meta::{MetaResult, View, decode};
 use common::conf::NODE_RANGE;
 use common::ctl::MemberRole::{self, Leaving, Removed, Voter, Witness};
 use common::fs::{FsError, NodeId, Time};
@@ -219,7 +219,7 @@ impl Execution<'_, '_> {
             }
             // A node that is leaving or has no data cannot take another role.
             (Leaving | Removed | Witness, _) | (_, Removed | Witness) => {
-                return Err(FsError::NotOwner.into())
+                return Err(FsError::NotOwner.into());
             }
             _ => {}
         }

@@ -24,7 +24,7 @@
 use super::superblock::{Capacity, Superblock};
 use crate::meta::schema::MINFREE;
 use crate::meta::{MetaResult, View, WriteView};
-use common::fs::{MinFree, BLOCK};
+use common::fs::{BLOCK, MinFree};
 
 /// The space and inodes that are reserved for root; None if nothing is reserved.
 pub fn get(v: &View<'_>) -> MetaResult<Option<MinFree>> {

@@ -18,14 +18,14 @@ use super::dirent;
 use super::effects::Reply;
 use super::error::OpResult;
 use super::execution::Execution;
-use super::inode::{self, Birth, Contents, Inode, BIRTH_SINCE, PERM, SYMLINK_MODE};
+use super::inode::{self, BIRTH_SINCE, Birth, Contents, Inode, PERM, SYMLINK_MODE};
 use super::member::cluster_version;
 use super::op::PermCheck;
 use crate::meta::schema::SUPERBLOCK;
 use crate::meta::{MetaError, MetaResult};
 use common::fs::{
-    check_name, Attr, Cred, FsError, InodeNo, SessionId, LINK_MAX, SYMLINK_MAX, S_IFDIR, S_IFMT,
-    S_IFREG, S_ISGID, S_ISVTX,
+    Attr, Cred, FsError, InodeNo, LINK_MAX, S_IFDIR, S_IFMT, S_IFREG, S_ISGID, S_ISVTX,
+    SYMLINK_MAX, SessionId, check_name,
 };
 
 /// File types that mknod(2) can create, besides regular files.

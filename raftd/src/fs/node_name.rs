@@ -18,9 +18,9 @@
 //! of a removed node stays, because tokens and forced recoveries still refer to that node.
 
 use super::error::OpResult;
-use crate::meta::schema::{key, NODE_NAME};
+use crate::meta::schema::{NODE_NAME, key};
 use crate::meta::{MetaResult, View, WriteView};
-use common::conf::{is_cluster_name, NODE_RANGE};
+use common::conf::{NODE_RANGE, is_cluster_name};
 use common::fs::{FsError, NodeId};
 use std::collections::BTreeMap;
 

@@ -23,7 +23,7 @@ use super::execution::Execution;
 use super::extent::Freed;
 use super::inode::{self, Contents, Inode};
 use super::{absence, session};
-use crate::meta::schema::{key, ORPHAN, REAP};
+use crate::meta::schema::{ORPHAN, REAP, key};
 use crate::meta::{MetaError, MetaResult, View};
 use common::fs::{InodeNo, SessionId};
 

@@ -19,7 +19,7 @@ use super::dirent::decode_listed;
 use super::inode::{self, Contents};
 use crate::meta::schema::{self, key};
 use crate::meta::versioned::RawAccess;
-use crate::meta::{number, Meta};
+use crate::meta::{Meta, number};
 use common::fs::InodeNo;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -178,10 +178,10 @@ fn scan<'a>(
             if key >= from.as_slice() {
                 next = Some([key, &[0]].concat());
             }
-            if let (Ok(entry), Ok(parent)) = (decode_listed(value), number(key, 1)) {
-                if wanted.contains(&entry.ino) {
-                    batch.push((entry.ino, (InodeNo(parent), entry.name.to_vec())));
-                }
+            if let (Ok(entry), Ok(parent)) = (decode_listed(value), number(key, 1))
+                && wanted.contains(&entry.ino)
+            {
+                batch.push((entry.ino, (InodeNo(parent), entry.name.to_vec())));
             }
         }
         Some(batch)

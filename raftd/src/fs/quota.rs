@@ -32,9 +32,9 @@ use super::execution::Execution;
 use super::inode::{self, Contents, Inode};
 use super::superblock::{self, QuotaLimit, Superblock};
 use super::{dirent, minfree};
-use crate::meta::schema::{key, key2, QUOTA, QUOTA_SCAN};
-use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
-use common::fs::{Cookie, FsError, InodeNo, Statfs, TreeNo, BLOCK};
+use crate::meta::schema::{QUOTA, QUOTA_SCAN, key, key2};
+use crate::meta::{MetaError, MetaResult, View, WriteView, decode};
+use common::fs::{BLOCK, Cookie, FsError, InodeNo, Statfs, TreeNo};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashSet};
 

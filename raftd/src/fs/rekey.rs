@@ -16,7 +16,7 @@
 //! later refuse the old keys too.
 
 use crate::meta::schema::REPLACED_KEY;
-use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
+use crate::meta::{MetaError, MetaResult, View, WriteView, decode};
 
 type NodeKey = [u8; 32];
 

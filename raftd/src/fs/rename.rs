@@ -23,7 +23,7 @@ use super::namespace::{check_removable, check_sticky, drop_subdir_link};
 use super::op::{PermCheck, RenameHow};
 use super::quota::{self, unfinished};
 use crate::meta::{MetaError, MetaResult};
-use common::fs::{check_name, Cred, FsError, InodeNo, TreeNo, LINK_MAX, S_IFDIR, S_IFMT};
+use common::fs::{Cred, FsError, InodeNo, LINK_MAX, S_IFDIR, S_IFMT, TreeNo, check_name};
 use std::collections::BTreeMap;
 
 impl Execution<'_, '_> {

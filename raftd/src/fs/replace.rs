@@ -28,7 +28,7 @@ use super::error::OpResult;
 use super::execution::Execution;
 use super::op::ReplaceStep;
 use super::session::OrphanRelease;
-use crate::meta::schema::{key, REPLACEMENT};
+use crate::meta::schema::{REPLACEMENT, key};
 use crate::meta::{MetaResult, View, WriteView};
 use common::fs::{FsError, NodeId};
 use serde::{Deserialize, Serialize};

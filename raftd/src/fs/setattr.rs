@@ -19,7 +19,7 @@ use super::error::OpResult;
 use super::execution::Execution;
 use super::inode::{self, Inode, PERM};
 use super::op::PermCheck;
-use common::fs::{atime_due, Cred, FsError, InodeNo, KillPriv, SetAttr, SetTime, Time};
+use common::fs::{Cred, FsError, InodeNo, KillPriv, SetAttr, SetTime, Time, atime_due};
 
 const W_OK: u32 = 0o2;
 

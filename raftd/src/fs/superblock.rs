@@ -23,8 +23,8 @@
 
 use crate::env::tuning::scaled;
 use crate::meta::schema::SUPERBLOCK;
-use crate::meta::{decode, encode, MetaError, MetaResult, View, WriteView};
-use common::fs::{FsError, InodeNo, Statfs, BLOCK};
+use crate::meta::{MetaError, MetaResult, View, WriteView, decode, encode};
+use common::fs::{BLOCK, FsError, InodeNo, Statfs};
 use serde::{Deserialize, Serialize};
 
 /// This many extent records fill half a database page, the cost assumed for an inode.

@@ -19,7 +19,7 @@ use super::error::OpResult;
 use super::execution::Execution;
 use super::op::TokenHash;
 use crate::meta::schema::{TOKEN, TOKEN_ISSUER, TOKEN_NOTE};
-use crate::meta::{decode, MetaError, MetaResult, View};
+use crate::meta::{MetaError, MetaResult, View, decode};
 use common::fs::{FsError, NodeId, Time};
 use serde::{Deserialize, Serialize};
 

@@ -29,8 +29,8 @@ use super::op::{PermCheck, RenameHow};
 use crate::meta::{MetaResult, View};
 use common::edit::Edit;
 use common::fs::{
-    check_name, Cred, FsError, InodeNo, SessionId, SetAttr, SetTime, S_IFLNK, S_IFREG, S_ISGID,
-    S_ISUID,
+    Cred, FsError, InodeNo, S_IFLNK, S_IFREG, S_ISGID, S_ISUID, SessionId, SetAttr, SetTime,
+    check_name,
 };
 use common::transaction::{Abort, Access, Condition, Expect, Step, Transaction, TreePath, Version};
 
@@ -61,7 +61,7 @@ pub fn locate<'p>(v: &View<'_>, path: &'p TreePath) -> MetaResult<Place<'p>> {
                     name,
                     entry,
                     is_last,
-                })
+                });
             }
         }
     }

@@ -26,9 +26,9 @@ use super::execution::Execution;
 use super::extent::{self, Freed};
 use super::file::{self, FileNo};
 use super::inode::Contents;
-use crate::meta::schema::{key, TRIM};
+use crate::meta::schema::{TRIM, key};
 use crate::meta::{MetaResult, View};
-use common::fs::{InodeNo, TreeNo, BLOCK};
+use common::fs::{BLOCK, InodeNo, TreeNo};
 
 /// Most extents that one entry examines, which takes a few milliseconds.
 pub const STEP: usize = 1024;

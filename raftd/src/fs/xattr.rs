@@ -28,10 +28,10 @@ use super::setattr::must_own;
 use crate::meta::schema::XATTR;
 use crate::meta::versioned::VersionedKey;
 use crate::meta::{MetaError, MetaResult, View};
-use common::fs::{Cred, FsError, InodeNo, KillPriv, BLOCK, INLINE_MAX, S_IFDIR, S_IFLNK, S_IFREG};
+use common::fs::{BLOCK, Cred, FsError, INLINE_MAX, InodeNo, KillPriv, S_IFDIR, S_IFLNK, S_IFREG};
 use common::xattr::{
-    namespace, Namespace, XattrMode, ACL_ACCESS, ACL_DEFAULT, ACL_SIZE_MAX, CAPABILITY, XATTRS_MAX,
-    XATTR_LIST_MAX, XATTR_SIZE_MAX,
+    ACL_ACCESS, ACL_DEFAULT, ACL_SIZE_MAX, CAPABILITY, Namespace, XATTR_LIST_MAX, XATTR_SIZE_MAX,
+    XATTRS_MAX, XattrMode, namespace,
 };
 
 const RWX: u32 = 0o777;

@@ -28,10 +28,10 @@
 //! share a lock file.
 
 use super::key::Key;
-use super::lmdb::{create_file, dir_of, Lmdb, GROWTH_STEP, NEW_FILE};
+use super::lmdb::{GROWTH_STEP, Lmdb, NEW_FILE, create_file, dir_of};
 use super::overlay::Records;
 use super::record::{is_key_intact, verified_value};
-use super::{MapSpace, Meta, MetaError, MetaResult, BLOCK_CHECKSUMS};
+use super::{BLOCK_CHECKSUMS, MapSpace, Meta, MetaError, MetaResult};
 use crate::env::file::{self, fs, inodes};
 use crate::env::tuning::Tunable;
 use crate::util::ignore_missing;
@@ -39,8 +39,8 @@ use common::{fatal, log_warn};
 use heed::PutFlags;
 use std::ops::Bound;
 use std::path::Path;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 const COPIES: [&str; 2] = ["copy0.mdb", "copy1.mdb"];
 /// A file is compacted if it has more free pages than this for each used one.  Checkpoints that
@@ -280,9 +280,9 @@ impl Meta {
 
 #[cfg(test)]
 mod tests {
-    use super::super::lmdb::{needs_write_map, FILE};
-    use super::super::tests::{checkpoint, Dir};
     use super::super::SCRUB_EXPORT;
+    use super::super::lmdb::{FILE, needs_write_map};
+    use super::super::tests::{Dir, checkpoint};
     use super::CompactionStep::*;
     use super::*;
     use std::collections::BTreeMap;

@@ -14,10 +14,10 @@
 
 //! The error type of the metadata store, and decoding that reports corruption with it.
 
-use super::schema::{describe, number_at, FORMAT};
+use super::schema::{FORMAT, describe, number_at};
 use heed::MdbError;
-use serde::de::DeserializeOwned;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::{fmt, io};
 
 pub type MetaResult<T> = Result<T, MetaError>;

@@ -22,7 +22,7 @@ use super::key::Key;
 use super::lmdb::{Lmdb, ReadTxn};
 use super::overlay::{Layers, Records};
 use super::record::verified_value;
-use super::schema::{is_local, DIGEST, LAST_APPLIED, MEMBERSHIP};
+use super::schema::{DIGEST, LAST_APPLIED, MEMBERSHIP, is_local};
 use crate::env::clock::Instant;
 use crate::env::task::off_runtime;
 use crate::util::Mutex;

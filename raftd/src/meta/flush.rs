@@ -23,13 +23,13 @@
 //! LMDB has no hook between the two calls, so raftd is linked with `--wrap=msync`
 //! (build.rs).  Some linkers accept its absence, so `verify_wrapper` checks at each start.
 
-use crate::env::file::{fs::File, Durable};
+use crate::env::file::{Durable, fs::File};
 use nix::errno::Errno;
 use std::cell::RefCell;
 use std::ffi::{c_int, c_void};
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Syncs the database file.  Tests replace it to observe the order of writes.
 pub type Flush = Arc<dyn Fn() -> io::Result<()> + Send + Sync>;
@@ -75,9 +75,9 @@ pub fn verify_wrapper<E: From<io::Error>>(
 
 /// Replaces LMDB's msync(2).  It fails outside `durably`, so that no commit can skip its flush.
 #[allow(unsafe_code)]
-#[no_mangle]
+#[unsafe(no_mangle)]
 unsafe extern "C" fn __wrap_msync(addr: *mut c_void, len: usize, flags: c_int) -> c_int {
-    extern "C" {
+    unsafe extern "C" {
         fn __real_msync(addr: *mut c_void, len: usize, flags: c_int) -> c_int;
     }
     // SAFETY: the caller's own call, with its arguments unchanged.

@@ -16,23 +16,23 @@
 
 use super::digest::DigestSum;
 use super::error::{MetaError, MetaResult};
-use super::flush::{self, durably, Flush};
+use super::flush::{self, Flush, durably};
 use super::pages;
-use super::record::{checksums, is_key_intact, stored_digest, verified_value, CHECKSUMS_LEN};
+use super::record::{CHECKSUMS_LEN, checksums, is_key_intact, stored_digest, verified_value};
 use super::schema::{BLOCK_CHECKSUMS, FORMAT, FORMAT_KEY, RECORDS};
 use crate::env::file::fs::{self, File};
 use crate::env::file::{self, Durable, FileExt};
 use crate::env::task::off_runtime;
-use crate::env::tuning::{map_shows_writes, Tunable};
-use crate::util::{ignore_missing, Mutex};
+use crate::env::tuning::{Tunable, map_shows_writes};
+use crate::util::{Mutex, ignore_missing};
 use common::log_warnx;
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Database, Env, EnvFlags, EnvOpenOptions, RoTxn, RwTxn, WithoutTls};
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Without a unified buffer cache, LMDB must write through its map, or it would not read back its
 /// own writes.  With one it must not, since each commit would flush the entire map.

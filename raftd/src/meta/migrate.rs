@@ -24,10 +24,10 @@
 //! The original is only read, so the release that wrote it can open it until that rename.
 
 use super::digest::DigestSum;
+use super::lmdb::{FILE, Lmdb, NEW_FILE, RecordDb};
 use super::lmdb::{create_file, decode_format, dir_of, needs_write_map, open_env_read_only};
-use super::lmdb::{Lmdb, RecordDb, FILE, NEW_FILE};
 use super::schema::{DIGEST, FORMAT_KEY, LAST_APPLIED, RECORDS};
-use super::{digest_of, Meta, MetaError, MetaResult, MAP_SIZE};
+use super::{MAP_SIZE, Meta, MetaError, MetaResult, digest_of};
 use crate::env::file::{fs, sync_dir};
 use crate::util::ignore_missing;
 use heed::types::Bytes;

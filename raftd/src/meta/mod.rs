@@ -61,7 +61,7 @@ pub mod versioned;
 mod view;
 
 pub use compact::CompactionStep;
-pub use error::{decode, encode, number, MetaError, MetaResult};
+pub use error::{MetaError, MetaResult, decode, encode, number};
 pub use export::SCRUB_EXPORT;
 pub use lmdb::{MAP_PATH, MAP_SIZE};
 pub use record::digest_of;
@@ -78,13 +78,13 @@ use export::Exporter;
 use flush::durably;
 use heed::{MdbError, RwTxn};
 use key::Key;
-use lmdb::{decode_format, needs_write_map, preallocate_to, put, Lmdb, GROWTH_STEP};
+use lmdb::{GROWTH_STEP, Lmdb, decode_format, needs_write_map, preallocate_to, put};
 use lock::FairLock;
 use overlay::Layers;
 use schema::{FORMAT, FORMAT_KEY};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use view::Guard;
 
 /// Space for metadata, in bytes.

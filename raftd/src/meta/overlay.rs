@@ -16,7 +16,7 @@
 
 use super::digest::DigestSum;
 use super::key::Key;
-use super::schema::{is_local, DIGEST, LAST_APPLIED};
+use super::schema::{DIGEST, LAST_APPLIED, is_local};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 

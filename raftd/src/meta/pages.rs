@@ -43,8 +43,8 @@ mod structure;
 
 use super::record::{is_key_intact, verified_value};
 use super::schema::RECORDS;
-use crate::env::file::fs::File;
 use crate::env::file::FileExt;
+use crate::env::file::fs::File;
 use std::collections::HashSet;
 use std::io;
 use std::ops::Range;

@@ -14,7 +14,7 @@
 
 //! Unit tests of the metadata store.
 
-use super::lmdb::{preallocate, FILE, HEAD};
+use super::lmdb::{FILE, HEAD, preallocate};
 use super::overlay::ENTRY_COST;
 use super::record::checksums;
 use super::*;
@@ -515,8 +515,8 @@ fn a_writable_map_is_flushed_data_first() {
     let recovered = |image: &[u8]| {
         fs::write(crashed.0.join("data.mdb"), image).unwrap();
         let meta = Meta::open_as(&crashed.0, MIB, true).unwrap();
-        let records = all(&meta.read(), "", "");
-        records
+
+        all(&meta.read(), "", "")
     };
     let meta_pages = 2 * meta.lmdb().env.unnamed_database_stat().page_size as usize;
     let check = |before: &str, after: &str| {
@@ -607,11 +607,13 @@ fn readers_are_consistent() {
                 tx.put(&n.to_be_bytes(), vec![0; 100]);
             }
         });
-        s.spawn(|| loop {
-            meta.freeze();
-            meta.commit_frozen().unwrap();
-            if done(&meta.read()) == LAST {
-                return;
+        s.spawn(|| {
+            loop {
+                meta.freeze();
+                meta.commit_frozen().unwrap();
+                if done(&meta.read()) == LAST {
+                    return;
+                }
             }
         });
         for _ in 0..2 {

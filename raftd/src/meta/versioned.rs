@@ -19,7 +19,7 @@
 //! too.  Such a write does not compile, because it needs the bytes of the key or of its tag, and
 //! those need a `RawAccess`.  Operations use the methods in fs/snapshot/preserve.rs instead.
 
-use super::schema::{key, key2, VersionedTag};
+use super::schema::{VersionedTag, key, key2};
 use super::view::Scan;
 use super::{MetaResult, View};
 

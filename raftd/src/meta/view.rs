@@ -15,7 +15,7 @@
 //! Consistent views that merge the overlays with LMDB: point reads, range scans and writes.
 
 use super::digest::DigestSum;
-use super::error::{decode, encode, number, MetaError, MetaResult};
+use super::error::{MetaError, MetaResult, decode, encode, number};
 use super::key::Key;
 use super::lmdb::{Lmdb, ReadTxn};
 use super::overlay::{Layers, Overlay, SpeculativeOverlay};
@@ -23,14 +23,14 @@ use super::record::{digest_of, is_key_intact, stored_digest, verified_value};
 use super::schema::is_local;
 use crate::util::{RwLockReadGuard, RwLockWriteGuard};
 use heed::types::Bytes;
-use serde::de::DeserializeOwned;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::cell::OnceCell;
 use std::collections::btree_map;
 use std::iter::Peekable;
 use std::ops::{Bound, Deref};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 pub(super) enum Guard<'m> {
     Shared(RwLockReadGuard<'m, Layers>),

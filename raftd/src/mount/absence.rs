@@ -16,7 +16,7 @@
 //! return, gives up orphans while it is stalled, and opens no file that is not kept for it.
 
 use super::{Client, FsResult, Mounts};
-use crate::env::clock::{timeout, timeout_at, Instant};
+use crate::env::clock::{Instant, timeout, timeout_at};
 use crate::fs::op::Op;
 use crate::fs::{absence, inode, orphan};
 use crate::raft::proposer::NO_DEADLINE;

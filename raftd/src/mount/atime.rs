@@ -24,7 +24,7 @@ use crate::fs::op::Op;
 use crate::raft::proposer::ProposeOptions;
 use crate::util::Mutex;
 use bytes::Bytes;
-use common::fs::{atime_due, InodeNo, Time};
+use common::fs::{InodeNo, Time, atime_due};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -21,11 +21,11 @@ use super::{Client, FsResult};
 use crate::env::clock::Instant;
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
-use crate::raft::read_lease::{now, HeldLease, Release};
+use crate::raft::read_lease::{HeldLease, Release, now};
 use common::fs::{Attr, FsError, InodeNo, ReqId};
 use common::msg::{CacheGrant, FsOp, FsRep};
 use common::sys::mount::CACHES_NAMES;
-use futures_util::future::{join, FutureExt};
+use futures_util::future::{FutureExt, join};
 use std::future::Future;
 use std::sync::Arc;
 

@@ -24,12 +24,12 @@ use crate::util::Mutex;
 use common::fs::InodeNo;
 use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
 use common::log_warnx;
-use common::msg::{FusedToRaftd, RaftdToFused, FUSED_FRAME_MAX};
+use common::msg::{FUSED_FRAME_MAX, FusedToRaftd, RaftdToFused};
 use common::sys::poll::{self, PollFlags};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 

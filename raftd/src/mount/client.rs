@@ -30,8 +30,8 @@ use common::imsg::{Imsg, ImsgError, ReadStatus};
 use common::msg::{CacheGrant, ChannelKind, FsOp, FsRep, FusedToRaftd, RaftdToFused};
 use common::{log_debug, log_warnx};
 use std::io;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::runtime::Handle;
 
 impl Client {

@@ -19,7 +19,7 @@
 //! that does not wait asks the holder's node to finish its closes before it reports a conflict.
 
 use super::{Client, Mounts};
-use crate::env::clock::{timeout_at, Instant};
+use crate::env::clock::{Instant, timeout_at};
 use crate::env::task::spawn;
 use crate::fs::op::LockRequest;
 use crate::peer::wire::PeerMsg;
@@ -29,10 +29,10 @@ use common::fs::{FsError, InodeNo, NodeId};
 use common::msg::RaftdToFused;
 use futures_util::future::join_all;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{oneshot, Semaphore};
+use tokio::sync::{Semaphore, oneshot};
 
 /// How long to wait for a holder, which may have failed.  After that its locks count as held.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(1);

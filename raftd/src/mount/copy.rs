@@ -29,7 +29,7 @@ use crate::fs::snapshot;
 use crate::store::fs_error;
 use common::ctl::Wait;
 use common::edit::Part;
-use common::fs::{FallocateMode, FsError, InodeNo, FILE_MAX};
+use common::fs::{FILE_MAX, FallocateMode, FsError, InodeNo};
 use common::msg::RaftdToFused;
 use std::ops::Range;
 use std::sync::atomic::Ordering;

@@ -40,8 +40,8 @@ use common::msg::{ChannelKind, FsOp, FsRep, FusedToRaftd};
 use common::transaction::PATH_BYTES_MAX;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 

@@ -17,8 +17,8 @@
 
 use super::Client;
 use crate::env::clock::Instant;
-use crate::fs::inode_set::InodeSet;
 use crate::fs::Change;
+use crate::fs::inode_set::InodeSet;
 use crate::store::state_machine::Applied;
 use crate::util::Mutex;
 use common::fs::InodeNo;

@@ -28,15 +28,15 @@
 
 use super::live::wait_finished;
 use super::{Client, Mounts};
-use crate::env::clock::{sleep, timeout, Instant};
+use crate::env::clock::{Instant, sleep, timeout};
 use crate::env::file::inodes;
 use crate::env::task::{spawn, spawn_blocking};
 use crate::fs::lock;
 use common::msg::RaftdToFused;
 use common::{log_debug, log_warn};
 use futures_util::future::join_all;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How often a drain checks for mounts that reconnect, and for the replies to dfsctl.

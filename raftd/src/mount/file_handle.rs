@@ -21,7 +21,7 @@
 //! that does not find its file delays the next one, which limits the cost of guessed handles.
 
 use super::{Client, FsResult};
-use crate::env::clock::{sleep, timeout_at, Instant};
+use crate::env::clock::{Instant, sleep, timeout_at};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::inode_set::InodeSet;
 use crate::fs::{dirent, inode, superblock};

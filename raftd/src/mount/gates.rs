@@ -24,7 +24,7 @@ use crate::env::clock::{sleep, timeout};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::cache_scope::CacheScope;
 use crate::metrics::{LEASE_RECALLS, LEASE_WAITS};
-use crate::raft::read_lease::{now, Holder, Release, RENEW_AT};
+use crate::raft::read_lease::{Holder, RENEW_AT, Release, now};
 use crate::util::{Mutex, MutexGuard};
 use common::fs::InodeNo;
 use common::log_debug;
@@ -35,7 +35,7 @@ use futures_util::FutureExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{watch, Notify};
+use tokio::sync::{Notify, watch};
 
 /// Most gates with a long TTL.  Closing them takes about 35 ms.
 const OPEN_MAX: usize = 16384;

@@ -16,7 +16,7 @@
 
 use super::channel::Cached;
 use super::{Client, Mounts};
-use crate::env::clock::{tick, timeout_at, Instant};
+use crate::env::clock::{Instant, tick, timeout_at};
 use crate::fs::Change;
 use crate::peer::handshake::NO_NODE_ID;
 use crate::raft::proposer::ClientId;
@@ -26,8 +26,8 @@ use common::msg::RaftdToFused;
 use common::sys::mount::CACHES_NAMES;
 use common::{log_info, log_warnx};
 use std::collections::HashSet;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How often `maxage` is checked.

@@ -16,12 +16,12 @@
 //! requests without raftd, and sends them only when asked.
 
 use super::{Client, Mounts};
-use crate::env::clock::{timeout_at, Instant};
+use crate::env::clock::{Instant, timeout_at};
 use crate::util::Mutex;
 use common::conf::MountId;
 use common::histogram::Latencies;
 use common::load::Traffic;
-use common::msg::{FencedHolder, Hang, RaftdToFused, FENCED_MAX};
+use common::msg::{FENCED_MAX, FencedHolder, Hang, RaftdToFused};
 use futures_util::future::join_all;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;

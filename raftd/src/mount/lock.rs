@@ -18,12 +18,12 @@
 //! dfsctl(8), the end of the mount or the lapse of the session's lease.
 
 use super::{Client, FsResult, Mounts};
-use crate::env::clock::{sleep, Instant};
+use crate::env::clock::{Instant, sleep};
 use crate::fs::op::LockRequest;
 use crate::session::locks::{OnLoss, Requester};
 use common::fs::{FsError, InodeNo, ReqId};
 use common::lock::{LockKind, LockRange};
-use common::msg::{FsOp, FsRep, RaftdToFused, ABANDON_AFTER};
+use common::msg::{ABANDON_AFTER, FsOp, FsRep, RaftdToFused};
 use futures_util::future::join_all;
 use std::sync::{Arc, Weak};
 use std::time::Duration;

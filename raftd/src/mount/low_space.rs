@@ -26,8 +26,8 @@ use crate::store::fs_error;
 use common::fs::{InodeNo, TreeNo};
 use common::msg::RaftdToFused;
 use std::collections::HashSet;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The least time between two checks.  A program that writes more than `superblock::LOW_SPACE` in

@@ -14,16 +14,16 @@
 
 //! Completes a fallocate or truncate that takes several log entries, before the caller's reply.
 
-use super::backpressure::halfway_to;
 use super::Client;
-use crate::env::clock::{sleep, Instant};
+use super::backpressure::halfway_to;
+use crate::env::clock::{Instant, sleep};
 use crate::fs::extent::{self, SearchResult};
 use crate::fs::op::Op;
-use crate::fs::{fallocate, file, inode, trim, Outcome, Reply};
+use crate::fs::{Outcome, Reply, fallocate, file, inode, trim};
 use crate::raft::proposer::ProposeOptions;
 use bytes::Bytes;
 use common::edit::Part;
-use common::fs::{Fallocate, FallocateMode, FsError, InodeNo, ReqId, BLOCK};
+use common::fs::{BLOCK, Fallocate, FallocateMode, FsError, InodeNo, ReqId};
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;

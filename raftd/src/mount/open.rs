@@ -25,8 +25,8 @@ use crate::store::fs_error;
 use bytes::Bytes;
 use common::fs::{Attr, FsError, InodeNo, ReqId};
 use common::msg::{CacheGrant, FsOp, FsRep, LookedUp};
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// How often a pinning lookup is repeated if the name keeps being replaced.
 const PIN_TRIES: usize = 16;
@@ -181,7 +181,7 @@ impl Client {
         let is_pinned = || was_open || (looked_up != LookedUp::Unpinned && self.pins_orphan(ino));
         let error = match found {
             Ok(attr) if !is_forfeited && (was_linked || is_pinned()) => {
-                return self.reply_opened(id, index, attr)
+                return self.reply_opened(id, index, attr);
             }
             Ok(_) => FsError::Stale,
             Err(e) => e,

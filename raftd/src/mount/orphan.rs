@@ -16,7 +16,7 @@
 //! (fs/orphan.rs).  Also reinstates an evicted session, which no longer keeps orphans alive.
 
 use super::Mounts;
-use crate::env::clock::{sleep, timeout_at, Instant};
+use crate::env::clock::{Instant, sleep, timeout_at};
 use crate::fs::inode;
 use crate::fs::op::Op;
 use crate::raft::proposer::{Permit, ProposeOptions};

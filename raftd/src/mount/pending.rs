@@ -16,7 +16,7 @@
 //! on this node can wait for them (read your writes).
 
 use super::{Client, FsResult, Mounts};
-use crate::env::clock::{timeout_at, Instant};
+use crate::env::clock::{Instant, timeout_at};
 use crate::fs::inode;
 use common::ctl::Wait;
 use common::fs::{Attr, FsError, InodeNo, ReqId};

@@ -19,15 +19,15 @@
 
 use super::request::run_or_spawn;
 use super::{Client, FsResult};
-use crate::env::clock::{timeout_at, Instant};
-use crate::fs::extent::{find_data, find_hole, SearchResult};
+use crate::env::clock::{Instant, timeout_at};
+use crate::fs::extent::{SearchResult, find_data, find_hole};
 use crate::fs::inode::{self, Contents};
 use crate::fs::inode_set::InodeSet;
-use crate::fs::{dirent, quota, superblock, xattr, OpResult};
+use crate::fs::{OpResult, dirent, quota, superblock, xattr};
 use crate::meta::View;
 use crate::store::fs_error;
 use bytes::Bytes;
-use common::fs::{Attr, Cookie, FsError, InodeNo, ReqId, BLOCK, IO_MAX};
+use common::fs::{Attr, BLOCK, Cookie, FsError, IO_MAX, InodeNo, ReqId};
 use common::msg::{Class, Description, FsOp, FsRep, Reads};
 use std::sync::Arc;
 use std::time::Duration;

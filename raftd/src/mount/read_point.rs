@@ -19,8 +19,8 @@
 //! under the proposer's order lock, so that a newer one is never overtaken.
 
 use super::Client;
-use crate::fs::inode_set::InodeSet;
 use crate::fs::Delegation;
+use crate::fs::inode_set::InodeSet;
 use crate::util::MutexGuard;
 use std::sync::Arc;
 

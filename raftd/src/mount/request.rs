@@ -19,7 +19,7 @@
 
 use super::prospect::Prospect;
 use super::{Client, FsResult};
-use crate::env::clock::{timeout_at, Instant};
+use crate::env::clock::{Instant, timeout_at};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::dirent;
 use crate::fs::inode_set::InodeSet;

@@ -24,14 +24,14 @@
 //!
 //! The bulk channel's thread waits for that before it reads its socket, so no new write overtakes.
 
-use super::live::wait_finished;
-use super::request::{wait, Request};
 use super::Client;
-use crate::env::clock::{timeout, Instant};
+use super::live::wait_finished;
+use super::request::{Request, wait};
+use crate::env::clock::{Instant, timeout};
 use crate::fs::op::Op;
-use crate::fs::{inode, Outcome, Reply};
-use crate::raft::proposer::journal::{Receipt, RequestKey};
+use crate::fs::{Outcome, Reply, inode};
 use crate::raft::proposer::NO_DEADLINE;
+use crate::raft::proposer::journal::{Receipt, RequestKey};
 use crate::store::fs_error;
 use crate::util::Mutex;
 use common::edit::Fence;

@@ -17,13 +17,13 @@
 //! of commands stay (session/commands.rs).
 
 use super::Mounts;
-use crate::env::clock::{sleep, Instant};
+use crate::env::clock::{Instant, sleep};
 use crate::env::task::spawn;
 use crate::fs::op::Op;
 use crate::fs::{absence, lock, orphan, session};
 use crate::meta::MetaResult;
-use crate::raft::proposer::journal::SavedSession;
 use crate::raft::proposer::NO_DEADLINE;
+use crate::raft::proposer::journal::SavedSession;
 use common::fs::SessionId;
 use std::sync::Arc;
 use std::time::Duration;

@@ -20,8 +20,8 @@
 //! of them differs from the path, and raises an alarm.
 
 use super::{Client, FsResult, Mounts};
-use crate::env::clock::{sleep, Instant};
-use crate::fs::{dirent, inode, path, OpError, OpResult};
+use crate::env::clock::{Instant, sleep};
+use crate::fs::{OpError, OpResult, dirent, inode, path};
 use crate::meta::View;
 use crate::store::fs_error;
 use common::conf::Mount;
@@ -32,8 +32,8 @@ use common::log_info;
 use common::msg::RaftdToFused;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How long a command waits for the mounts to connect to a raftd that has just started.

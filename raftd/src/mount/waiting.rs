@@ -23,9 +23,9 @@ use crate::env::clock::Instant;
 use crate::util::Mutex;
 use common::ctl::{CtlRequest, Wait};
 use common::fs::{InodeNo, ReqId};
-use common::msg::{Class, DiskRead, FsOp, DISK_READS_MAX, DISK_READ_INTERVAL};
+use common::msg::{Class, DISK_READ_INTERVAL, DISK_READS_MAX, DiskRead, FsOp};
 use std::collections::VecDeque;
-use std::future::{poll_fn, Future};
+use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::time::Duration;
 

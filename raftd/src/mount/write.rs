@@ -18,12 +18,12 @@
 use super::ahead::Conflicts;
 use super::backpressure::halfway_to;
 use super::multi_entry::Remainder;
-use super::request::{wait, MutationRequest, Request};
+use super::request::{MutationRequest, Request, wait};
 use super::{Client, FsResult};
-use crate::env::clock::{timeout_at, Instant};
+use crate::env::clock::{Instant, timeout_at};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::op::{Op, PermCheck, RenameHow, WriteAt};
-use crate::fs::{footprint, minfree, Outcome, Reply};
+use crate::fs::{Outcome, Reply, footprint, minfree};
 use crate::raft::proposer::{Permit, ProposeOptions};
 use crate::util::MutexGuard;
 use bytes::Bytes;
@@ -34,8 +34,8 @@ use common::fs::{Cred, FsError, InodeNo};
 use common::msg::{ChannelKind, FsOp, FsRep, RaftdToFused};
 use std::collections::VecDeque;
 use std::future::Future;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Bytes of writes per mount that may wait for a permit of the proposer's window.
@@ -368,10 +368,10 @@ impl Client {
             if let Some(request) = retry.filter(|_| outcome == Err(FsError::WouldBlock)) {
                 return drop(spawn(client.retry_postponed(request)));
             }
-            if let (Some((dir, name)), Ok(Reply::Entry { attr, created })) = (&creates, &outcome) {
-                if *created {
-                    client.mounts.ahead.note_created(*dir, name, attr);
-                }
+            if let (Some((dir, name)), Ok(Reply::Entry { attr, created })) = (&creates, &outcome)
+                && *created
+            {
+                client.mounts.ahead.note_created(*dir, name, attr);
             }
             if let Some(rest) = rest.filter(|rest| client.has_remainder(rest, &outcome)) {
                 file.into_iter()

@@ -14,8 +14,8 @@
 
 //! The alarms: conditions of this node that need an administrator's attention.
 
-use super::snapshot::{self, SNAPSHOT};
 use super::Node;
+use super::snapshot::{self, SNAPSHOT};
 use crate::cluster::health;
 use crate::fs::recount;
 use crate::mount::LOSS_REMEDY;

@@ -17,7 +17,7 @@
 use super::hooks::Hooks;
 use crate::env::task::block_in_place;
 use crate::fs::op::ReplaceStep;
-use crate::fs::{self, member, Change, Member};
+use crate::fs::{self, Change, Member, member};
 use crate::meta::MetaError;
 use crate::mount::Mounts;
 use crate::peer::Peers;

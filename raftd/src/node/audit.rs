@@ -24,9 +24,9 @@
 //! privilege are rate-limited, because any user of the socket can cause them.
 
 use common::conf::Conf;
-use common::ctl::audit::{shorten, LOGIN_MAX, TEXT_MAX};
+use common::ctl::audit::{LOGIN_MAX, TEXT_MAX, shorten};
 use common::ctl::{CtlRep, CtlReq, CtlResult};
-use common::log::{logit, Priority};
+use common::log::{Priority, logit};
 use common::log_info;
 use common::text::escape;
 use std::fmt;

@@ -19,11 +19,11 @@
 //! ones are closed, and when there are too many, a new one evicts the oldest.  Root and the other
 //! users have separate slots.
 
+use super::Node;
 use super::audit::{self, Entry, User};
-use super::parent::{Parent, ACTION_TIMEOUT};
+use super::parent::{ACTION_TIMEOUT, Parent};
 use super::privacy::redact;
 use super::status::{NO_CLUSTER, QUOTA_TIMEOUT};
-use super::Node;
 use crate::cluster::discovery::Discovery;
 use crate::cluster::{admin, join, recover, rekey, replace, token};
 use crate::env::clock::{sleep, timeout};
@@ -36,7 +36,7 @@ use crate::repair::verify::Verify;
 use common::ctl::audit::AuditReq;
 use common::ctl::describe::{Flag, Report};
 use common::ctl::member::two_voters_warning;
-use common::ctl::{CtlRep, CtlReq, CtlResult, CTL_FRAME_MAX};
+use common::ctl::{CTL_FRAME_MAX, CtlRep, CtlReq, CtlResult};
 use common::fs::{FsError, InodeNo};
 use common::imsg::{ImsgError, Imsgbuf, ReadStatus};
 use common::msg::RaftdToParent::{
@@ -52,7 +52,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::Interest;
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::{mpsc, oneshot, Semaphore};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 
 /// A client that takes longer to send a request, or to read a reply, is closed.
@@ -307,10 +307,10 @@ impl Control {
             },
             Remove(node) => return action_reply(admin::remove(consensus, node).await),
             SetVoter { node, votes } => {
-                return action_reply(admin::set_voter(consensus, node, votes).await)
+                return action_reply(admin::set_voter(consensus, node, votes).await);
             }
             SetAddress { node, addr } => {
-                return action_reply(admin::set_address(consensus, node, addr, warnings).await)
+                return action_reply(admin::set_address(consensus, node, addr, warnings).await);
             }
             Transfer(Some(to)) if to != consensus.id() && !consensus.peers.knows(to) => {
                 CtlResult::NoSuchNode
@@ -337,7 +337,7 @@ impl Control {
             DropSnapshot(name) => return action_reply(local.drop_snapshot(&name).await),
             SetSchedule(new, grace) => return action_reply(local.set_schedule(new, grace).await),
             HoldSnapshot { name, is_held } => {
-                return action_reply(local.hold_snapshot(&name, is_held).await)
+                return action_reply(local.hold_snapshot(&name, is_held).await);
             }
             Reload => {
                 *local.reload_warning.lock() = None;
@@ -346,7 +346,7 @@ impl Control {
                 return reply;
             }
             LogVerbose(verbose) => {
-                return parent.ask(|client| CtlLogVerbose { client, verbose }).await
+                return parent.ask(|client| CtlLogVerbose { client, verbose }).await;
             }
             Stop => return parent.ask(|client| CtlStop { client }).await,
             Mount(mount) => return parent.ask(|client| CtlMount { client, mount }).await,

@@ -14,9 +14,9 @@
 
 //! The life of the daemon inside its sandbox: opens the data directory, serves, and shuts down.
 
+use super::Node;
 use super::control::Control;
 use super::parent::{Parent, ParentChannel, Startup};
-use super::Node;
 use crate::cluster::discovery::Discovery;
 use crate::env::task::spawn;
 use crate::env::{exit, file};

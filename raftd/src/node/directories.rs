@@ -20,7 +20,7 @@
 
 use super::report::REPORT_TIMEOUT;
 use super::snapshot::SNAPSHOT;
-use super::{free_space, Node};
+use super::{Node, free_space};
 use crate::env::clock::Instant;
 use crate::env::task::spawn_blocking;
 use crate::fs::{path, quota, snapshot, staging};

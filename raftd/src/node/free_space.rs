@@ -14,16 +14,16 @@
 
 //! Judges the free space of this node's disk, of the file system and of quotas, for dfsctl health.
 
-use super::alarm::see_procedure;
 use super::Node;
+use super::alarm::see_procedure;
 use crate::env::file::Disk;
 use crate::env::tuning::scaled;
-use crate::fs::superblock::{self, Capacity, QuotaLimit, LOW_SPACE};
+use crate::fs::superblock::{self, Capacity, LOW_SPACE, QuotaLimit};
 use crate::fs::{capacity, quota};
 use crate::meta::{MetaResult, View};
 use crate::store::reserves::{self, Use};
 use common::ctl::health::{CtlDisk, CtlProblem, Severity};
-use common::fs::{InodeNo, BLOCK, IO_MAX};
+use common::fs::{BLOCK, IO_MAX, InodeNo};
 
 /// Less free space than this percentage is a problem of that severity.
 const THRESHOLDS: [(u64, Severity); 2] = [(2, Severity::Critical), (10, Severity::Warning)];

@@ -14,9 +14,9 @@
 
 //! Serves dfsctl lock on its connection to the control socket (common/src/ctl/lock.rs).
 
+use super::Node;
 use super::control::{Control, CtlClient, Served};
 use super::status::SHOW_TIMEOUT;
-use super::Node;
 use crate::env::clock::timeout;
 use crate::session::commands::{self, Claim};
 use crate::session::locks::Requester;

@@ -18,9 +18,9 @@
 //! Every node knows the locks, so only the node that is asked looks for these.  No file name then
 //! passes through a peer, which might not know that it is private.
 
+use super::Node;
 use super::directories::display_path;
 use super::report::REPORT_TIMEOUT;
-use super::Node;
 use crate::env::clock::Instant;
 use crate::env::task::spawn_blocking;
 use crate::fs::{lock, session};

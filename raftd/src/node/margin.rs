@@ -22,14 +22,14 @@ use crate::env::task::block_in_place;
 use crate::fs::capacity;
 use crate::fs::extent::EXTENT_BYTES;
 use crate::fs::file_limit::BLOCKS_WITHOUT_CHECKSUM_FILE;
-use crate::fs::superblock::{Kept, EXTENTS_PER_RECORD, REMOVALS_PER_RECORD};
+use crate::fs::superblock::{EXTENTS_PER_RECORD, Kept, REMOVALS_PER_RECORD};
 use crate::peer::wire::PeerMsg;
 use crate::space::compaction::ADVANCE_BYTES;
 use crate::space::measurement::measure;
 use crate::store::checkpoint::LOG_BYTES;
-use common::ctl::margin::{Demand, Margin};
 use common::ctl::CtlRep;
-use common::fs::{NodeId, BLOCK};
+use common::ctl::margin::{Demand, Margin};
+use common::fs::{BLOCK, NodeId};
 use futures_util::future::join_all;
 use std::time::Duration;
 

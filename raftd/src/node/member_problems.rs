@@ -14,9 +14,9 @@
 
 //! The problems of a node that is not a member, or whose copy is not current.
 
-use super::alarm::{alarm, NOT_MEMBER, RESYNC};
-use super::status::NO_CLUSTER;
 use super::Node;
+use super::alarm::{NOT_MEMBER, RESYNC, alarm};
+use super::status::NO_CLUSTER;
 use crate::cluster::{membership, recover};
 use crate::peer::diagnose::EMPTY;
 use crate::peer::expected::Call;

@@ -17,9 +17,9 @@
 //! A scrape uses no read barrier, and has a time limit.  Whatever needs the metadata could wait for
 //! apply or the disk, so it is collected on another thread, and omitted if it is late.
 
-use super::prometheus::Exposition;
 use super::Node;
-use crate::env::clock::{timeout_at, unix_time, Instant};
+use super::prometheus::Exposition;
+use crate::env::clock::{Instant, timeout_at, unix_time};
 use crate::env::task::spawn_blocking;
 use crate::fs::{dirent, path, quota, superblock};
 use crate::metrics::*;
@@ -27,7 +27,7 @@ use crate::mount::MountStats;
 use crate::peer::handshake::VERSIONS;
 use crate::space::listing;
 use common::ctl::{CtlMount, MountState, PeerState};
-use common::fs::{InodeNo, BLOCK};
+use common::fs::{BLOCK, InodeNo};
 use common::histogram::RequestClass;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -39,8 +39,7 @@ const SCRAPE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The most directory quotas that are exported.
 const QUOTAS_MAX: usize = 1000;
 
-const REQUEST_HELP: &str =
-    "Answering a request of the kernel; hits in its cache are not counted.  \
+const REQUEST_HELP: &str = "Answering a request of the kernel; hits in its cache are not counted.  \
     The class create includes directories and links, getattr includes readlink and extended \
     attributes, and lock includes the wait.  A mount that does not respond keeps its last values.";
 

@@ -14,8 +14,8 @@
 
 //! Serves dfsctl minfree.
 
-use super::status::QUOTA_TIMEOUT;
 use super::Node;
+use super::status::QUOTA_TIMEOUT;
 use crate::fs::minfree;
 use crate::fs::op::Op;
 use crate::store::fs_error;

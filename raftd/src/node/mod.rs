@@ -73,7 +73,7 @@ mod top;
 use crate::cluster::health::Health;
 use crate::env::clock::Instant;
 use crate::fs::inode_set::InodeSet;
-use crate::fs::{dirent, OpError};
+use crate::fs::{OpError, dirent};
 use crate::mount::Mounts;
 use crate::raft::Consensus;
 use crate::repair::resync_data::Progress;
@@ -94,8 +94,8 @@ use common::{log_warn, log_warnx};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path};
-use std::sync::atomic::AtomicBool;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::watch;
 

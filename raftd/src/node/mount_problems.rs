@@ -43,7 +43,7 @@ pub(super) fn of(point: &str, stats: &MountStats) -> Vec<CtlProblem> {
                 .fenced
                 .iter()
                 .map(|it| fenced_process_problem(point, it))
-                .collect()
+                .collect();
         }
     };
     let text = format!("mount {point}: {text}");

@@ -14,9 +14,9 @@
 
 //! Publishes the name of this node in the replicated state, and reads all names for dfsctl.
 
-use super::status::SHOW_TIMEOUT;
 use super::Node;
-use crate::env::clock::{tick, Instant};
+use super::status::SHOW_TIMEOUT;
+use crate::env::clock::{Instant, tick};
 use crate::env::task::spawn_blocking;
 use crate::fs::op::Op;
 use crate::fs::{member, node_name};
@@ -24,7 +24,7 @@ use crate::meta::MetaResult;
 use crate::peer::handshake::NO_NODE_ID;
 use crate::raft::proposer::NO_DEADLINE;
 use crate::store::fs_error;
-use common::ctl::{describe::Flag, CtlRep, CtlReq, MemberRole};
+use common::ctl::{CtlRep, CtlReq, MemberRole, describe::Flag};
 use common::fs::FsError;
 use common::node_name::{NodeName, NodeNames};
 use std::sync::Arc;

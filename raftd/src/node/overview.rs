@@ -14,12 +14,12 @@
 
 //! dfsctl show cluster.  Each member is asked, so that no quorum is needed and nothing is stale.
 
-use super::status::SHOW_TIMEOUT;
 use super::Node;
+use super::status::SHOW_TIMEOUT;
 use crate::peer::handshake::{NO_NODE_ID, VERSIONS};
 use crate::peer::wire::PeerMsg;
-use common::ctl::cluster::{CtlCluster, CtlOverview, Scrub};
 use common::ctl::CtlRep;
+use common::ctl::cluster::{CtlCluster, CtlOverview, Scrub};
 use common::fs::NodeId;
 use common::node_name::NodeName;
 use futures_util::future::join_all;

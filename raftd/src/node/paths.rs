@@ -18,7 +18,7 @@
 //! the inodes, where most busy files were looked up or created.  Only the second step scans the entire
 //! file system.  The steps have separate locks, so a long scan withholds no path that is easy to find.
 
-use crate::env::clock::{sleep_blocking, timeout, Instant};
+use crate::env::clock::{Instant, sleep_blocking, timeout};
 use crate::env::task::spawn_blocking;
 use crate::fs::path::{Paths, Search};
 use crate::fs::{dirent, inode};

@@ -14,7 +14,7 @@
 
 //! The text format of Prometheus, version 0.0.4, without timestamps.
 
-use common::histogram::{upper_bound, Counts};
+use common::histogram::{Counts, upper_bound};
 use common::text::escape;
 use std::fmt::Display;
 

@@ -23,10 +23,10 @@
 //! - Together with the write probe, the fused of each mount is asked for an answer, and the peers
 //!   test this node's address.
 
-use super::alarm::{see_procedure, STALLED};
-use super::{free_space, mount_problems, Node};
+use super::alarm::{STALLED, see_procedure};
+use super::{Node, free_space, mount_problems};
 use crate::cluster::own_address;
-use crate::env::clock::{timeout_at, Instant};
+use crate::env::clock::{Instant, timeout_at};
 use crate::env::file::drive;
 use crate::env::task::{spawn, spawn_blocking};
 use crate::fs::op::Op;
@@ -35,10 +35,10 @@ use crate::raft::proposer::NO_DEADLINE;
 use crate::space::listing;
 use crate::util::Mutex;
 use common::conf::MountId;
+use common::ctl::MountState;
 use common::ctl::health::Severity::{Critical, Notice, Warning};
 use common::ctl::health::{CtlProblem, NodeReport};
 use common::ctl::snapshot::CtlSnapshotTotals;
-use common::ctl::MountState;
 use common::fs::NodeId;
 use common::getopt::shell_word;
 use common::log::reason;

@@ -14,8 +14,8 @@
 
 //! The snapshot commands of dfsctl, and what health says about snapshots.
 
-use super::status::{QUOTA_TIMEOUT, SHOW_TIMEOUT};
 use super::Node;
+use super::status::{QUOTA_TIMEOUT, SHOW_TIMEOUT};
 use crate::env::task::spawn;
 use crate::fs::op::Op;
 use crate::fs::snapshot;
@@ -23,11 +23,11 @@ use crate::meta::{MetaResult, View};
 use crate::space::listing::{describe, records};
 use crate::space::shortage::CAUSE;
 use crate::store::fs_error;
+use common::ctl::CtlRep;
 use common::ctl::health::{CtlProblem, Severity};
 use common::ctl::snapshot::{Period, SnapshotState, Utc};
-use common::ctl::CtlRep;
 use common::fs::{FsError, Time};
-use common::snapshot::{Grace, Schedule, SnapshotKind, SCHEDULES_MAX, SNAPSHOTS_MAX};
+use common::snapshot::{Grace, SCHEDULES_MAX, SNAPSHOTS_MAX, Schedule, SnapshotKind};
 use std::iter::once;
 
 /// The kind of all problems with snapshots.
@@ -62,7 +62,7 @@ impl Node {
         let (id, state, is_held) = self.find_snapshot(name).await?;
         let op = match state {
             SnapshotState::Held => {
-                return Err("snapshot is held: see dfsctl snapshot release".into())
+                return Err("snapshot is held: see dfsctl snapshot release".into());
             }
             _ if is_held => Op::DropRestoreSource { id },
             _ => Op::DropSnapshot { id },

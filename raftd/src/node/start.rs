@@ -14,26 +14,26 @@
 
 //! Starts and stops the services.
 
+use super::Node;
 use super::applied::{apply_callback, restore_members};
 use super::hooks::Hooks;
 use super::parent::Parent;
-use super::Node;
 use crate::cluster::{health, introduce, own_address, reconcile, recover, skew, version};
-use crate::env::clock::{sleep, timeout, Instant};
+use crate::env::clock::{Instant, sleep, timeout};
 use crate::env::net::TcpListener;
 use crate::env::task::{block_in_place, spawn};
 use crate::metrics::{ELECTIONS, LEADER_CHANGES};
 use crate::mount::{Ahead, DirtyReads, Mounts};
 use crate::peer::handshake::{LocalNode, NO_NODE_ID};
-use crate::peer::{server, Peers};
+use crate::peer::{Peers, server};
+use crate::raft::Consensus;
 use crate::raft::config::{self, Raft};
 use crate::raft::early_commit;
 use crate::raft::leader_lease::Leases;
 use crate::raft::network::NetworkFactory;
-use crate::raft::proposer::journal::Journal;
 use crate::raft::proposer::Proposer;
+use crate::raft::proposer::journal::Journal;
 use crate::raft::read_index::ReadIndex;
-use crate::raft::Consensus;
 use crate::repair::resync_data::Progress;
 use crate::repair::{blocks, divergence, resync, scrub, verify};
 use crate::session::delegation::Delegations;
@@ -47,7 +47,7 @@ use crate::space::schedule::Scheduler;
 use crate::space::{absent, capacity, gc};
 use crate::store::checkpoint::Checkpoint;
 use crate::store::state_machine::StateMachine;
-use crate::store::{types, Store};
+use crate::store::{Store, types};
 use common::conf::Conf;
 use common::fs::NodeId;
 use common::msg::{MountKey, RaftdToParent};

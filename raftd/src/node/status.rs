@@ -15,9 +15,9 @@
 //! The records of dfsctl show.
 
 use super::Node;
-use crate::env::clock::{now, Instant};
+use crate::env::clock::{Instant, now};
 use crate::fs::member::{self, ForcedRecovery};
-use crate::fs::{inode, lock, path, quota, session, superblock, OpResult};
+use crate::fs::{OpResult, inode, lock, path, quota, session, superblock};
 use crate::meta::View;
 use crate::peer::handshake::VERSIONS;
 use crate::peer::wire::PeerMsg;
@@ -28,14 +28,14 @@ use common::ctl::{
     CtlLock, CtlLog, CtlPeer, CtlQuota, CtlRecovery, CtlSummary, CtlSync, MemberRole, PeerState,
     Role,
 };
-use common::fs::{FsError, InodeNo, NodeId, BLOCK};
+use common::fs::{BLOCK, FsError, InodeNo, NodeId};
 use common::lock::LockRange;
 use futures_util::future::join_all;
 use openraft::{RaftMetrics, ServerState};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 pub const SHOW_TIMEOUT: Duration = Duration::from_secs(2);

@@ -14,13 +14,13 @@
 
 //! Asks all members for their reports, and judges the cluster by them: dfsctl health.
 
-use super::alarm::{see_procedure, NOT_MEMBER, RESYNC, STALLED};
-use super::report::{self, Inspection, NO_QUORUM, NO_WRITE, REPORT_TIMEOUT};
 use super::Node;
+use super::alarm::{NOT_MEMBER, RESYNC, STALLED, see_procedure};
+use super::report::{self, Inspection, NO_QUORUM, NO_WRITE, REPORT_TIMEOUT};
 use crate::peer::wire::PeerMsg;
+use common::ctl::CtlRep;
 use common::ctl::health::Severity::{Critical, Notice, Warning};
 use common::ctl::health::{CtlNode, CtlProblem, NodeReport};
-use common::ctl::CtlRep;
 use common::fs::NodeId;
 use futures_util::future::join_all;
 use std::cmp::Reverse;

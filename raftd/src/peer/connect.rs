@@ -19,7 +19,7 @@ use super::handshake::{self, PeerStatus, STAGGER};
 use super::link::Link;
 use super::refusal::Refusal;
 use super::wire::PeerMsg;
-use super::{Links, Peer, Peers, PING_INTERVAL};
+use super::{Links, PING_INTERVAL, Peer, Peers};
 use crate::env::clock::timeout;
 use crate::env::task::spawn;
 use crate::store::datadir::key::PublicKey;
@@ -291,7 +291,7 @@ mod tests {
     use super::*;
     use crate::env::net::TcpListener;
     use std::cell::Cell;
-    use std::future::{poll_fn, ready, Future};
+    use std::future::{Future, poll_fn, ready};
     use std::pin::pin;
 
     #[test]

@@ -14,11 +14,11 @@
 
 //! Explains to the administrator why a member is out of reach, and what to do about it.
 
+use super::Peers;
 use super::expected::Call;
 use super::link::{CONNECT_TIMEOUT, RETRY_MAX};
 use super::refusal::Refusal;
-use super::Peers;
-use crate::env::clock::{sleep, Instant};
+use crate::env::clock::{Instant, sleep};
 use common::ctl::health::{CtlProblem, Severity};
 use common::fs::NodeId;
 use common::log::reason;

@@ -38,7 +38,7 @@ use common::fs::NodeId;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::io::{split, AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split};
 
 const HEADER_LEN: usize = 12;
 /// Most heads fit in this many bytes.

@@ -54,15 +54,15 @@ use super::frame::{Conn, Incarnation};
 use super::refusal::Refusal;
 use super::tls::Session;
 use super::wire::{PeerMsg, RequestId};
-use crate::env::clock::{timeout, timeout_at, Instant};
+use crate::env::clock::{Instant, timeout, timeout_at};
 use crate::env::net::TcpStream;
 use crate::env::task::block_in_place;
 use crate::fs::member;
 use crate::store::datadir::key::PublicKey;
 use crate::store::datadir::known_peers::{PinResult, StoreId};
-use crate::store::datadir::lineage::{Lineage, LINK_LEN};
-use crate::store::{Store, CLONED};
-use crate::util::{invalid, Mutex};
+use crate::store::datadir::lineage::{LINK_LEN, Lineage};
+use crate::store::{CLONED, Store};
+use crate::util::{Mutex, invalid};
 use bytes::Buf;
 use common::conf::{Conf, Secret};
 use common::fs::NodeId;
@@ -568,7 +568,7 @@ pub async fn accept<F: Future<Output = PeerStatus>>(
 pub(crate) mod tests {
     use super::*;
     use crate::env::net::TcpListener;
-    use crate::store::{log_store, StoreOptions};
+    use crate::store::{StoreOptions, log_store};
     use std::future::ready;
     use std::path::PathBuf;
     use std::sync::atomic::{AtomicU64, Ordering};

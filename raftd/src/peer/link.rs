@@ -29,13 +29,13 @@
 //! entries  messages with payloads: appends, proposals, resync data
 //! ```
 
+use super::Peers;
 use super::frame::{Conn, FrameReader};
-use super::outgoing::{lost, Outgoing, Request};
+use super::outgoing::{Outgoing, Request, lost};
 use super::refusal::Refusal;
 use super::server::{IDLE_MAX, KEEP_ALIVE};
 use super::wire::{PeerMsg, RequestId};
-use super::Peers;
-use crate::env::clock::{sleep, tick, timeout, Instant};
+use crate::env::clock::{Instant, sleep, tick, timeout};
 use crate::env::random::random_u64;
 use crate::env::task::spawn;
 use common::fs::NodeId;

@@ -16,7 +16,7 @@
 
 use super::link::CONNECT_TIMEOUT;
 use super::wire::{Location, PeerMsg};
-use super::{handshake, Peers};
+use super::{Peers, handshake};
 use crate::env::clock::timeout;
 use common::fs::NodeId;
 use std::net::SocketAddr;

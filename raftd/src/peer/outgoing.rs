@@ -24,7 +24,7 @@ use futures_util::FutureExt;
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
-use tokio::sync::{oneshot, Notify};
+use tokio::sync::{Notify, oneshot};
 
 /// At this many unanswered requests, those that their callers have abandoned are dropped.
 const WAITING_MAX: usize = 1024;

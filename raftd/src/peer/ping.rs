@@ -14,10 +14,10 @@
 
 //! The failure detector: pings every member, and records the status in its reply.
 
-use super::link::{Link, CONNECT_TIMEOUT, RETRY_MAX};
+use super::link::{CONNECT_TIMEOUT, Link, RETRY_MAX};
 use super::wire::{PeerMsg, Pong};
-use super::{Peer, Peers, PING_INTERVAL};
-use crate::env::clock::{boottime, tick, timeout, Instant};
+use super::{PING_INTERVAL, Peer, Peers};
+use crate::env::clock::{Instant, boottime, tick, timeout};
 use crate::meta::digest::Digest;
 use crate::util::invalid;
 use common::fs::NodeId;

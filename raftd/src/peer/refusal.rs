@@ -62,7 +62,7 @@ impl fmt::Display for Refusal {
                 return write!(f, "handshake: peer has versions {theirs}, need {ours}");
             }
             Refusal::OtherNode { expected, found } => {
-                return write!(f, "handshake: expected node {expected}, found node {found}")
+                return write!(f, "handshake: expected node {expected}, found node {found}");
             }
             Refusal::ClusterName => "handshake: cluster names differ",
             Refusal::Secret => "cluster secrets differ: use the same key file",

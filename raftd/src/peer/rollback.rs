@@ -21,7 +21,7 @@
 
 use super::link::Link;
 use super::wire::{PeerMsg, Pong};
-use super::{Peer, Peers, PING_INTERVAL};
+use super::{PING_INTERVAL, Peer, Peers};
 use common::fs::NodeId;
 use common::log_warnx;
 use std::io;

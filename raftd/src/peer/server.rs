@@ -14,10 +14,10 @@
 
 //! The accept loop for peers, with keep-alives and replies.  A `Handler` interprets the requests.
 
+use super::Peers;
 use super::frame::{Conn, FrameReader, FrameWriter};
 use super::handshake::{self, Caller};
 use super::wire::{PeerMsg, RequestId};
-use super::Peers;
 use crate::env::clock::{sleep, tick, timeout};
 use crate::env::net::TcpListener;
 use crate::env::task::spawn;

@@ -60,17 +60,17 @@ use super::config::Raft;
 use super::leader_lease::Leases;
 use super::submit::may_write;
 use crate::env::clock::timeout;
-use crate::peer::wire::{self, PeerMsg};
 use crate::peer::Peers;
+use crate::peer::wire::{self, PeerMsg};
 use crate::store::types::{LogId, TypeConfig, Vote};
 use crate::util::invalid;
 use common::fs::NodeId;
 use common::log_debug;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use openraft::RaftState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::membership::QuorumSet;
 use openraft::raft::AppendEntriesRequest;
-use openraft::RaftState;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -236,7 +236,7 @@ async fn wait_flushed(leases: &Leases, entry: LogId) -> io::Result<()> {
 mod tests {
     use super::*;
     use crate::peer::handshake::tests::{me, run};
-    use crate::raft::heartbeat::tests::{append, start_raft, LEADER};
+    use crate::raft::heartbeat::tests::{LEADER, append, start_raft};
 
     /// The follower has another entry at the offered index.  The entries before it are on both
     /// nodes, but of an earlier term, so a third node could still replace them.

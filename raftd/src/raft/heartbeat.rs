@@ -45,8 +45,8 @@ pub async fn answer(
 pub(super) mod tests {
     use super::*;
     use crate::env::clock::{sleep, timeout};
-    use crate::peer::handshake::tests::{me, run};
     use crate::peer::Peers;
+    use crate::peer::handshake::tests::{me, run};
     use crate::raft::{config, network::NetworkFactory};
     use crate::store::state_machine::StateMachine;
     use crate::store::types::{Entry, EntryPayload, LeaderId, LogId, Vote};

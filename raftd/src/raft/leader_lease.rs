@@ -19,9 +19,9 @@
 //! majority has acknowledged.  A leadership transfer or a system suspend voids the lease.
 
 use super::config::Raft;
-use super::read_lease::{delegated_to_others, Cause, GrantedLeases, HeldLease};
+use super::read_lease::{Cause, GrantedLeases, HeldLease, delegated_to_others};
 use super::round::Rounds;
-use crate::env::clock::{boottime, Instant};
+use crate::env::clock::{Instant, boottime};
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
@@ -31,10 +31,10 @@ use crate::util::Mutex;
 use common::fs::NodeId;
 use common::timing::LEADER_LEASE;
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{watch, Notify};
+use tokio::sync::{Notify, watch};
 
 /// A suspend shorter than this cannot have cost the lease.
 const SUSPEND_MIN: Duration = Duration::from_millis(50);

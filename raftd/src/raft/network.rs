@@ -17,10 +17,10 @@
 use super::batching::Batching;
 use super::config::SnapshotData;
 use super::leader_lease::Leases;
-use crate::env::clock::{sleep, sleep_until, timeout, Instant};
+use crate::env::clock::{Instant, sleep, sleep_until, timeout};
+use crate::peer::Activity;
 use crate::peer::link::Link;
 use crate::peer::wire::PeerMsg;
-use crate::peer::Activity;
 use crate::store::types::{Entry, EntryPayload, LogId, PeerNode, TypeConfig, Vote};
 use crate::util::invalid;
 use common::fs::NodeId;

@@ -47,7 +47,7 @@ mod window;
 
 use super::config::Raft;
 use super::leader_lease::Leases;
-use crate::env::clock::{timeout_at, Instant};
+use crate::env::clock::{Instant, timeout_at};
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Op, Origin};
 use crate::fs::payload::Payload;
@@ -60,13 +60,13 @@ use common::fs::{FsError, SessionId};
 use common::{fatalx, log_info};
 use journal::{Journal, RequestKey};
 use std::cell::LazyCell;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 pub use timer::BatchTimer;
-use tokio::sync::{oneshot, watch, Notify, Semaphore};
-use window::{concat, Pending, Window};
+use tokio::sync::{Notify, Semaphore, oneshot, watch};
 pub use window::{ClientId, Done, Permit, Speculative};
+use window::{Pending, Window, concat};
 
 /// Limit on the pending payloads of at most SMALL bytes.  Larger ones have their own (bulk.rs).
 const SMALL_BYTES: usize = 2 << 20;

@@ -25,7 +25,7 @@ use common::fs::NodeId;
 use common::log_debug;
 use common::timing::{HEARTBEAT, LEADER_LEASE};
 use futures_util::future::join_all;
-use openraft::async_runtime::{watch::WatchReceiver, Instant as _};
+use openraft::async_runtime::{Instant as _, watch::WatchReceiver};
 use std::time::Duration;
 
 /// Proposals wait while the leader's log has more than this in memory, waiting to be flushed.

@@ -19,14 +19,14 @@
 //! transfer fails.  In that case an election follows within about a second.  If this node declines
 //! leadership and is still the leader, cluster/health.rs retries the transfer.
 
+use super::Consensus;
 use super::config::Raft;
 use super::read_lease::Cause;
-use super::Consensus;
-use crate::env::clock::{sleep, timeout, Instant};
+use crate::env::clock::{Instant, sleep, timeout};
 use crate::env::task::spawn;
 use crate::fs::op::Op;
-use crate::peer::wire::PeerMsg;
 use crate::peer::Peers;
+use crate::peer::wire::PeerMsg;
 use crate::store::types::LogId;
 use common::fs::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;

@@ -15,7 +15,7 @@
 //! Decides when a node whose state digest differs from the majority's must resync.
 
 use crate::cluster::membership::can_spare;
-use crate::env::clock::{sleep, tick, Instant};
+use crate::env::clock::{Instant, sleep, tick};
 use crate::env::task::block_in_place;
 use crate::peer::wire::PeerMsg;
 use crate::raft::Consensus;
@@ -53,11 +53,11 @@ pub async fn watch_peers(consensus: Consensus) {
             continue;
         }
         let vote = consensus.metrics().vote.into();
-        if let Ok(link) = peers.control(node) {
-            if link.send(PeerMsg::Diverged(vote)).await.is_ok() {
-                log_warnx!("node {node}: diverged from the majority: requesting a resync");
-                requested.insert(node, now);
-            }
+        if let Ok(link) = peers.control(node)
+            && link.send(PeerMsg::Diverged(vote)).await.is_ok()
+        {
+            log_warnx!("node {node}: diverged from the majority: requesting a resync");
+            requested.insert(node, now);
         }
     }
 }

@@ -34,13 +34,13 @@ pub mod scrub;
 pub mod source;
 pub mod verify;
 
-use crate::env::clock::{sleep, timeout, Instant};
+use crate::env::clock::{Instant, sleep, timeout};
 use crate::env::tuning::orders_allocation;
 use crate::peer::wire::PeerMsg;
 use crate::raft::Consensus;
+use crate::store::Store;
 use crate::store::pause::PausedFile;
 use crate::store::types::LogId;
-use crate::store::Store;
 use common::fs::{InodeNo, NodeId};
 use std::io;
 use std::time::Duration;

@@ -40,8 +40,8 @@
 //! stale metadata, because it has no session and grants no read barrier.
 
 use super::divergence::wait_diverged;
-use super::resync_data::{DataTransfer, Progress, BATCH_BYTES};
-use super::{no_source, request, source::unpack, POLL, RETRY};
+use super::resync_data::{BATCH_BYTES, DataTransfer, Progress};
+use super::{POLL, RETRY, no_source, request, source::unpack};
 use crate::cluster::{membership::can_spare, rejoin::rejoin};
 use crate::env::clock::{sleep, timeout};
 use crate::env::file::is_full;
@@ -49,7 +49,7 @@ use crate::env::task::block_in_place;
 use crate::meta::Meta;
 use crate::metrics::RESYNC_FAILURES;
 use crate::peer::wire::{Fetch, PeerMsg};
-use crate::raft::{vote_guard, Consensus};
+use crate::raft::{Consensus, vote_guard};
 use crate::util::invalid;
 use bytes::Bytes;
 use common::{log_info, log_warn, log_warnx};

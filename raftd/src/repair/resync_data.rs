@@ -23,10 +23,10 @@ mod fetch;
 
 use self::fetch::fetch_blocks;
 use super::source::{self, EXTENTS_MAX, FETCH_BYTES_MAX};
-use crate::env::clock::{sleep, Instant};
+use crate::env::clock::{Instant, sleep};
 use crate::env::task::block_in_place;
 use crate::env::tuning::Tunable;
-use crate::fs::extent::{self, Bitmap, SearchResult, EXTENT_BLOCKS, EXTENT_BYTES};
+use crate::fs::extent::{self, Bitmap, EXTENT_BLOCKS, EXTENT_BYTES, SearchResult};
 use crate::fs::file;
 use crate::fs::inode::Inode;
 use crate::fs::snapshot::COPY_BIT;
@@ -38,15 +38,15 @@ use crate::store::checksum::in_record;
 use crate::store::copy::describe;
 use crate::store::data::Unregistered;
 use crate::store::datadir::resync_history::ResyncHistory;
-use crate::store::{position, Store};
+use crate::store::{Store, position};
 use crate::util::invalid;
 use bytes::Bytes;
-use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN};
-use common::ctl::{member::RESYNC_DISK_FULL, CtlSync};
-use common::fs::{InodeNo, NodeId, BLOCK, FILE_MAX};
+use common::checksum::{BAD, UNKNOWN, block_checksum, verify_blocks};
+use common::ctl::{CtlSync, member::RESYNC_DISK_FULL};
+use common::fs::{BLOCK, FILE_MAX, InodeNo, NodeId};
 use common::{fatal, log_warn, log_warnx};
-use futures_util::stream::FuturesOrdered;
 use futures_util::StreamExt;
+use futures_util::stream::FuturesOrdered;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -621,7 +621,7 @@ impl<'a> DataTransfer<'a> {
                     checksums.resize(next as usize, block_checksum(&[]));
                 }
                 Block::Included if run > bytes.len() as u64 => {
-                    return Err(invalid("reply is too short"))
+                    return Err(invalid("reply is too short"));
                 }
                 Block::Included => {
                     let received = bytes.split_to(run as usize);

@@ -17,24 +17,24 @@
 //! Its rate, hours and interval come from dfsd.conf.  It reports damaged blocks to blocks.rs;
 //! damaged metadata or log lead to a resync.  It also records checksums for blocks that have none.
 
-use super::blocks::{extent_len, RETRY_SOON};
+use super::blocks::{RETRY_SOON, extent_len};
 use super::{may_have_garbage, wait_replayed};
-use crate::env::clock::{now, sleep, unix_time, Instant};
+use crate::env::clock::{Instant, now, sleep, unix_time};
 use crate::env::task::block_in_place;
 use crate::fs::extent::{self, EXTENT_BYTES};
 use crate::fs::snapshot::COPY_BIT;
 use crate::fs::superblock;
 use crate::fs::{file, inode};
 use crate::meta::digest::DigestSum;
-use crate::meta::{digest_of, Meta, MetaError, DIGEST, LAST_APPLIED, SCRUB_EXPORT};
+use crate::meta::{DIGEST, LAST_APPLIED, Meta, MetaError, SCRUB_EXPORT, digest_of};
 use crate::metrics::{SCRUB_BYTES, SCRUB_INODE, SCRUB_PASSES};
+use crate::store::Store;
 use crate::store::datadir::scrub::{Progress, Stage};
 use crate::store::wal::{ScrubPos, SegmentId};
-use crate::store::Store;
 use crate::util::Mutex;
-use common::checksum::{block_checksum, verify_blocks, UNKNOWN};
+use common::checksum::{UNKNOWN, block_checksum, verify_blocks};
 use common::conf::Conf;
-use common::fs::{InodeNo, BLOCK};
+use common::fs::{BLOCK, InodeNo};
 use common::{log_debug, log_warn};
 use std::io;
 use std::sync::Arc;

@@ -24,13 +24,13 @@ use crate::fs::payload::Payload;
 use crate::meta::{Meta, MetaError};
 use crate::metrics::RESYNCS_SERVED;
 use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch, Records};
-use crate::raft::{read_index, Consensus};
+use crate::raft::{Consensus, read_index};
 use crate::store::Store;
 use bytes::Buf;
-use common::checksum::{verify_blocks, BAD, UNKNOWN, UNVERIFIED};
-use common::fs::{NodeId, BLOCK};
+use common::checksum::{BAD, UNKNOWN, UNVERIFIED, verify_blocks};
+use common::fs::{BLOCK, NodeId};
 use common::log_warn;
-use ring::digest::{digest, SHA256};
+use ring::digest::{SHA256, digest};
 use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
@@ -240,7 +240,7 @@ fn read_extent(
 mod tests {
     use super::*;
     use crate::store::types::{Entry, EntryPayload, LogId, Vote};
-    use crate::store::{test_dir, StoreOptions};
+    use crate::store::{StoreOptions, test_dir};
     use openraft::storage::RaftLogStorageExt;
 
     /// Before a crash, the files may have received the writes of any entry in the log.

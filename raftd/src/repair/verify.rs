@@ -31,31 +31,31 @@ mod digest;
 
 pub use self::digest::digest_range;
 
-use self::digest::{corrupt, read_range, CONTENTS, END, KEY_MAX, PEER_FACTOR, RECORDS, STEP};
+use self::digest::{CONTENTS, END, KEY_MAX, PEER_FACTOR, RECORDS, STEP, corrupt, read_range};
 use super::applied_index;
 use crate::cluster::membership::member_table;
-use crate::env::clock::{sleep, Instant};
+use crate::env::clock::{Instant, sleep};
 use crate::env::task::spawn_blocking;
-use crate::fs::extent::{extent_at, EXTENT_BYTES};
+use crate::fs::extent::{EXTENT_BYTES, extent_at};
 use crate::fs::file;
 use crate::fs::path;
-use crate::meta::digest::DigestSum;
-use crate::meta::schema::{self, describe, FILE, LOCKS, ORPHAN, REPLY, VERSION};
-use crate::meta::versioned::RawAccess;
 use crate::meta::MetaError;
+use crate::meta::digest::DigestSum;
+use crate::meta::schema::{self, FILE, LOCKS, ORPHAN, REPLY, VERSION, describe};
+use crate::meta::versioned::RawAccess;
 use crate::peer::wire::{KeyRange, PeerMsg, RangeDigest};
 use crate::raft::Consensus;
 use crate::store::Store;
 use crate::util::Mutex;
 use common::ctl::{CtlDifference, CtlRep, CtlVerified, MemberRole};
 use common::fs::{InodeNo, NodeId};
-use common::log::{logit, Priority};
+use common::log::{Priority, logit};
 use common::log_warn;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc::Sender, Notify};
+use tokio::sync::{Notify, mpsc::Sender};
 use tokio::task::JoinSet;
 
 /// The raw access of the comparison between nodes, which only reads records.

@@ -36,9 +36,9 @@ use super::lease::now;
 use crate::env::clock::tick;
 use crate::fs::op::Op;
 use crate::fs::session::{self, SessionRecord};
-use crate::fs::{delegation, lock, Delegation};
+use crate::fs::{Delegation, delegation, lock};
 use crate::meta::{Meta, MetaResult};
-use crate::peer::{PeerView, Peers, PING_INTERVAL};
+use crate::peer::{PING_INTERVAL, PeerView, Peers};
 use crate::raft::config::Raft;
 use crate::raft::leader_lease::Leases;
 use crate::raft::submit::{lease_age, submit_ops};
@@ -47,8 +47,8 @@ use crate::util::Mutex;
 use common::fs::{NodeId, SessionId};
 use common::log_warnx;
 use common::timing::{
-    lock_expiry, DEAD_AFTER, EXPIRY_SLACK, LOCK_LEASE_MIN, PROBE_GAP, RECALL_GAP, UNWANTED_MAX,
-    WANTED_MAX,
+    DEAD_AFTER, EXPIRY_SLACK, LOCK_LEASE_MIN, PROBE_GAP, RECALL_GAP, UNWANTED_MAX, WANTED_MAX,
+    lock_expiry,
 };
 use openraft::async_runtime::watch::WatchReceiver;
 use std::collections::HashMap;
@@ -567,7 +567,7 @@ mod tests {
 
     #[test]
     fn a_damaged_record_does_not_hide_a_stall() {
-        use crate::meta::schema::{key, PARTIAL_DELEGATIONS, SESSION};
+        use crate::meta::schema::{PARTIAL_DELEGATIONS, SESSION, key};
         let dir = std::env::temp_dir().join(format!("dfsd-expiry-{}", std::process::id()));
         std::fs::create_dir(&dir).unwrap();
         let meta = Meta::open(&dir, 1 << 20).unwrap();

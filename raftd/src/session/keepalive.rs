@@ -17,13 +17,13 @@
 use super::delegation::Delegations;
 use super::lease::{Lease, SentAt};
 use super::staleness::Staleness;
-use crate::env::clock::{boottime, tick, Instant};
+use crate::env::clock::{Instant, boottime, tick};
 use crate::env::task::spawn;
 use crate::fs::op::Op;
 use crate::fs::{capacity, lock};
-use crate::peer::handshake::LocalNode;
 use crate::peer::Peers;
-use crate::raft::proposer::{Proposer, NO_DEADLINE};
+use crate::peer::handshake::LocalNode;
+use crate::raft::proposer::{NO_DEADLINE, Proposer};
 use crate::raft::read_index::ReadIndex;
 use common::fs::SessionId;
 use common::log_info;

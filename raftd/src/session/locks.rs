@@ -34,21 +34,21 @@ mod loss;
 
 use self::drain::Drains;
 use super::lease::Lease;
-use crate::env::clock::{sleep, Instant};
+use crate::env::clock::{Instant, sleep};
 use crate::env::task::spawn;
-use crate::fs::lock::{self, Lock, LockOwner, LOCAL_IDS};
+use crate::fs::lock::{self, LOCAL_IDS, Lock, LockOwner};
 use crate::fs::op::{LockRequest, Op};
 use crate::fs::{Change, Outcome, Reply};
-use crate::raft::proposer::{ClientId, Done, Permit, ProposeOptions, Proposer, NO_DEADLINE};
-use crate::store::{fs_error, Store};
+use crate::raft::proposer::{ClientId, Done, NO_DEADLINE, Permit, ProposeOptions, Proposer};
+use crate::store::{Store, fs_error};
 use crate::util::Mutex;
 use bytes::Bytes;
 use common::fs::{FsError, InodeNo, NodeId, ReqId, SessionId};
 use common::lock::{LockInfo, LockRange};
 use common::timing::LOCK_LEASE_MIN;
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 

@@ -19,14 +19,14 @@
 //! leader names the orphans that it holds, and logs the release of those that it gives up.  The
 //! node cannot do so itself: it has not applied the removals, and its proposals never complete.
 
-use crate::env::clock::{tick, Instant};
+use crate::env::clock::{Instant, tick};
 use crate::fs::op::Op;
 use crate::fs::{absence, orphan, session};
 use crate::meta::MetaResult;
-use crate::peer::wire::PeerMsg;
 use crate::peer::PING_INTERVAL;
-use crate::raft::submit::submit_ops;
+use crate::peer::wire::PeerMsg;
 use crate::raft::Consensus;
+use crate::raft::submit::submit_ops;
 use common::fs::{InodeNo, NodeId, SessionId};
 use common::log_debug;
 use std::collections::BTreeMap;

@@ -17,9 +17,9 @@
 //! The file system is as large as the smallest reported disk (fs/capacity.rs).  A disk that other
 //! programs have filled is reported as under pressure instead, so that it stalls only its node.
 
-use super::measurement::{measure, measure_paused, Measurement};
-use super::pressure::{has_inode_pressure, PressureDetector};
-use crate::env::clock::{sleep, tick, timeout, Instant};
+use super::measurement::{Measurement, measure, measure_paused};
+use super::pressure::{PressureDetector, has_inode_pressure};
+use crate::env::clock::{Instant, sleep, tick, timeout};
 use crate::env::task::block_in_place;
 use crate::fs::capacity;
 use crate::fs::op::Op;
@@ -28,7 +28,7 @@ use crate::fs::superblock::Capacity;
 use crate::raft::Consensus;
 use crate::store::datadir::baseline::Baseline;
 use common::conf::Conf;
-use common::fs::{NodeId, BLOCK};
+use common::fs::{BLOCK, NodeId};
 use common::log_warnx;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::time::Duration;
@@ -179,7 +179,7 @@ impl Reported {
             });
         }
         ops.extend(pressure_change);
-        self.unapplied_pressure = Some(active).filter(|_| active != applied);
+        self.unapplied_pressure = (active != applied).then_some(active);
         ops
     }
 }

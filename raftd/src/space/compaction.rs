@@ -25,17 +25,17 @@
 //! node, because the cluster may stall when that disk is full.  A log that runs out of space below
 //! its limit is freed by its own node, since the cluster may be unable to commit anything.
 
-use crate::env::clock::{tick, timeout, Instant};
-use crate::env::tuning::{scaled, Tunable};
+use crate::env::clock::{Instant, tick, timeout};
+use crate::env::tuning::{Tunable, scaled};
 use crate::fs::op::Op;
 use crate::fs::{capacity, superblock};
 use crate::raft::Consensus;
 use crate::session::expiry;
 use crate::store::types::LogId;
-use crate::store::{limits, SHRINK_MAX};
+use crate::store::{SHRINK_MAX, limits};
 use crate::util::Mutex;
 use common::conf::Conf;
-use common::fs::{NodeId, BLOCK};
+use common::fs::{BLOCK, NodeId};
 use common::{log_debug, log_warn, log_warnx};
 use openraft::async_runtime::watch::WatchReceiver;
 use std::collections::HashMap;
@@ -309,11 +309,7 @@ impl Retention {
             log_warnx!("log: no space: no longer kept for the nodes that are behind");
             self.has_ended = true;
         }
-        if self.has_ended {
-            forced
-        } else {
-            index
-        }
+        if self.has_ended { forced } else { index }
     }
 }
 

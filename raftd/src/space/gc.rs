@@ -18,15 +18,15 @@
 //! replicated state, so a new leader continues the work.
 
 use super::schedule::Scheduler;
-use crate::env::clock::{sleep, tick, Instant};
+use crate::env::clock::{Instant, sleep, tick};
 use crate::env::task::block_in_place;
 use crate::env::tuning::Tunable;
 use crate::fs::op::Op;
 use crate::fs::{orphan, quota, recount, snapshot, trim};
 use crate::meta::{MetaError, View};
 use crate::raft::Consensus;
-use crate::store::fs_error;
 use crate::store::Store;
+use crate::store::fs_error;
 use common::fs::InodeNo;
 use common::log_debug;
 use common::snapshot::SnapshotKind;

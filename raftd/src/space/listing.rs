@@ -18,8 +18,8 @@ use crate::env::clock::now;
 use crate::fs::snapshot::{self, Snapshot};
 use crate::fs::superblock;
 use crate::meta::{MetaResult, View};
-use common::ctl::snapshot::{CtlSchedule, CtlSnapshot, CtlSnapshotTotals, SnapshotState};
 use common::ctl::CtlRep;
+use common::ctl::snapshot::{CtlSchedule, CtlSnapshot, CtlSnapshotTotals, SnapshotState};
 use common::snapshot::{Schedule, SnapshotKind};
 
 /// Each snapshot, each schedule, and the totals.

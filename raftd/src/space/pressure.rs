@@ -21,9 +21,9 @@
 
 use super::measurement::Measurement;
 use crate::env::tuning::scaled;
-use crate::store::datadir::baseline::Baseline;
-use crate::store::reserves::{self, inode_floor, PRESSURE_BEGINS, PRESSURE_ENDS, PRESSURE_MARGIN};
 use crate::store::Store;
+use crate::store::datadir::baseline::Baseline;
+use crate::store::reserves::{self, PRESSURE_BEGINS, PRESSURE_ENDS, PRESSURE_MARGIN, inode_floor};
 use common::fs::BLOCK;
 use std::path::Path;
 
@@ -201,7 +201,7 @@ fn is_close(a: u64, b: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::measurement::tests::{with_free, MIB};
+    use super::super::measurement::tests::{MIB, with_free};
     use super::*;
 
     fn exact(free: u64, ours: u64, file_bytes: u64) -> Measurement {

@@ -20,7 +20,7 @@
 //! that a new leader continues and any node can tell that a schedule is overdue.
 
 use super::shortage::Shortage;
-use crate::env::clock::{unix_time, Instant};
+use crate::env::clock::{Instant, unix_time};
 use crate::env::task::block_in_place;
 use crate::fs::op::Op;
 use crate::fs::snapshot::{self, Snapshot};
@@ -30,7 +30,7 @@ use crate::raft::Consensus;
 use crate::util::Mutex;
 use common::ctl::snapshot::{Period, Utc};
 use common::log_warnx;
-use common::snapshot::{Schedule, SnapshotKind, SNAPSHOTS_MAX};
+use common::snapshot::{SNAPSHOTS_MAX, Schedule, SnapshotKind};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

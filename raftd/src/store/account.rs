@@ -31,7 +31,7 @@
 //! that for spares and for entries up to the checkpoint, which a job takes back with `claim_log`.
 //! Later entries cannot be freed, so beyond `log_allowance` the log waits for a checkpoint.
 
-use super::reserves::{inode_floor, is_exhausted, Backlog, Use};
+use super::reserves::{Backlog, Use, inode_floor, is_exhausted};
 use crate::env::file::Disk;
 use crate::env::tuning::{orders_allocation, scaled};
 use crate::util::Mutex;

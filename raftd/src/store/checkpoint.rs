@@ -57,14 +57,14 @@
 //! The log is then purged directly (`LogStore::release`), and openraft catches up by the same steps
 //! later.  Its automatic snapshots and purging must be off (raft/config.rs).
 
+use super::Store;
 use super::account::{Blocked, Need, Urgency};
 use super::compactor::Compactor;
 use super::data::DirtyFiles;
 use super::queue::STUCK_AFTER;
-use super::Store;
-use crate::env::clock::{sleep_blocking, timeout, Instant};
+use crate::env::clock::{Instant, sleep_blocking, timeout};
 use crate::env::task::spawn_thread;
-use crate::env::tuning::{scaled, Tunable};
+use crate::env::tuning::{Tunable, scaled};
 use crate::meta::{self, Meta, MetaError};
 use crate::metrics::CHECKPOINT;
 use crate::util::{Condvar, Mutex};
@@ -75,7 +75,7 @@ use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
-use tokio::sync::{oneshot, MutexGuard};
+use tokio::sync::{MutexGuard, oneshot};
 
 /// A checkpoint is due after this much log, in bytes or entries.  A segment that is recycled soon
 /// is still in the page cache, whereas a new one must first be filled with zeros.

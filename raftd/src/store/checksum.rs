@@ -32,19 +32,19 @@
 //! UNVERIFIED.  It is not served until a peer confirms it, or no peer could check it for some time.
 //! A block whose checksum is damaged or unreadable counts as UNVERIFIED too.
 
+use super::Store;
 use super::damage::ExtentId;
 use super::data::Data;
 use super::data_path::checksum_file;
-use super::Store;
 use crate::env::file::is_unreadable;
+use crate::fs::DataOp;
 use crate::fs::extent::{self, EXTENT_BLOCKS, EXTENT_BYTES};
 use crate::fs::file;
-use crate::fs::file_limit::{checksum_files, BLOCKS_WITHOUT_CHECKSUM_FILE};
+use crate::fs::file_limit::{BLOCKS_WITHOUT_CHECKSUM_FILE, checksum_files};
 use crate::fs::snapshot::is_copy;
-use crate::fs::DataOp;
-use crate::meta::{Meta, MetaError, View, BLOCK_CHECKSUMS};
-use common::checksum::{self, block_checksum, BAD, UNKNOWN, UNVERIFIED};
-use common::fs::{InodeNo, BLOCK};
+use crate::meta::{BLOCK_CHECKSUMS, Meta, MetaError, View};
+use common::checksum::{self, BAD, UNKNOWN, UNVERIFIED, block_checksum};
+use common::fs::{BLOCK, InodeNo};
 use common::{log_warn, log_warnx};
 use std::borrow::Cow;
 use std::io;

@@ -14,8 +14,8 @@
 
 //! Runs the compaction of the database (meta/compact.rs) between checkpoints, on their thread.
 
-use super::reserves::Use;
 use super::Store;
+use super::reserves::Use;
 use crate::env::clock::Instant;
 use crate::meta::{CompactionStep, MetaResult};
 use common::{log_info, log_warn};

@@ -29,13 +29,13 @@
 //! An empty file stands for a copy that was made and then discarded: by a resync, or to free space
 //! after its removal (`Data::truncate_dead`).  Its source is ahead too, so rule 3 applies.
 
-use super::checksum::ChecksumTable;
 use super::Store;
+use super::checksum::ChecksumTable;
 use crate::env::file::is_unreadable;
 use crate::fs::file;
 use crate::meta::Meta;
-use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN, UNVERIFIED};
-use common::fs::{InodeNo, BLOCK};
+use common::checksum::{BAD, UNKNOWN, UNVERIFIED, block_checksum, verify_blocks};
+use common::fs::{BLOCK, InodeNo};
 use std::io;
 
 /// Names a backing file in a message, by the inode that owns it.  A file that only snapshots use
@@ -154,7 +154,7 @@ mod tests {
     use super::*;
     use crate::fs::snapshot::COPY_BIT;
     use crate::store::types::{Entry, EntryPayload, LogId, Vote};
-    use crate::store::{test_dir, StoreOptions};
+    use crate::store::{StoreOptions, test_dir};
     use common::fs::NodeId;
     use openraft::storage::RaftLogStorageExt;
     use std::fs;

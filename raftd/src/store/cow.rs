@@ -21,8 +21,8 @@
 //! needs another gigabyte.  The attribute also turns off compression.
 
 use super::reserves::Use;
-use crate::env::file::fs::{remove_file, File};
 use crate::env::file::Disk;
+use crate::env::file::fs::{File, remove_file};
 use common::log_warn;
 use common::sys::file::{is_nocow, set_nocow, syncfs};
 use common::sys::fskind::FsKind;

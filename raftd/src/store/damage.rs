@@ -17,7 +17,7 @@
 use crate::env::clock::Instant;
 use crate::fs::extent::EXTENT_BYTES;
 use crate::util::Mutex;
-use common::fs::{InodeNo, BLOCK};
+use common::fs::{BLOCK, InodeNo};
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeInclusive};
 use std::time::Duration;

@@ -33,16 +33,16 @@ mod sync;
 
 pub use self::sync::Unregistered;
 
-use super::data_path::{backing_path, checksum_file, dir_of, CHECKSUM_SUFFIX};
+use super::data_path::{CHECKSUM_SUFFIX, backing_path, checksum_file, dir_of};
 use super::indirect::{FileGuard, IndirectWrites};
 use crate::env::file::fs::{self, File, OpenOptions};
 use crate::env::file::{
-    self, open_retrying, read_full, sync_dir, write_zeros, Durable, FileExt, MetadataExt,
+    self, Durable, FileExt, MetadataExt, open_retrying, read_full, sync_dir, write_zeros,
 };
 use crate::env::tuning::orders_allocation;
 use crate::fs::DataOp;
-use crate::util::{ignore_missing, outer_path, Mutex};
-use common::fs::{InodeNo, BLOCK};
+use crate::util::{Mutex, ignore_missing, outer_path};
+use common::fs::{BLOCK, InodeNo};
 use common::sys::file::{preallocate, punch};
 use common::sys::fskind::FsKind;
 use common::{log_warn, log_warnx};
@@ -50,8 +50,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::ops::{Deref, Range};
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::{io, mem};
 
 /// The changes that the next checkpoint must make durable.
@@ -241,7 +241,7 @@ impl Data {
             }
             // These need the log index or the checksums; see file_io.rs.
             DataOp::Remove { .. } | DataOp::Copy { .. } => {
-                return Err(io::ErrorKind::Unsupported.into())
+                return Err(io::ErrorKind::Unsupported.into());
             }
         }
         Ok(0)
@@ -673,7 +673,7 @@ impl Data {
 mod tests {
     use super::*;
     use crate::env::file::ZERO_STEP;
-    use crate::store::{checkpoint::Checkpoint, Store, StoreOptions};
+    use crate::store::{Store, StoreOptions, checkpoint::Checkpoint};
     use common::fs::NodeId;
 
     const OPEN_MAX: usize = 64;

@@ -20,19 +20,19 @@
 //! space that an earlier job needs temporarily, and the earlier job would never finish.
 //! So while the disk cannot hold all queued jobs, those that allocate run in order.
 
+use super::Store;
 use super::checkpoint::PURGE_POLL;
 use super::queue::{Job, Ticket};
 use super::replay_checksums::ReplayChecksums;
 use super::reserves::Backlog;
-use super::Store;
-use crate::env::clock::{sleep_blocking, Instant};
+use crate::env::clock::{Instant, sleep_blocking};
 use crate::env::file::is_full;
 use crate::env::task::spawn_blocking;
 use crate::env::tuning::orders_allocation;
+use crate::fs::DataOp;
 use crate::fs::batch::Step;
 use crate::fs::payload::Location;
-use crate::fs::DataOp;
-use crate::util::{invalid, Mutex};
+use crate::util::{Mutex, invalid};
 use bytes::Bytes;
 use common::ctl::member::APPLY_STOPPED;
 use common::fs::BLOCK;
@@ -40,8 +40,8 @@ use common::log::reason;
 use common::{fatal, log_info, log_warn};
 use std::cell::Cell;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
@@ -242,11 +242,11 @@ impl Worker {
     fn free_unneeded_data(&self, at: Ticket, job: &Job) {
         let store = &self.store;
         store.data.truncate_dead();
-        if let DataOp::Copy { from, offset, .. } = job.op {
-            if let Some(range) = store.queues.unneeded_source(at, offset) {
-                // After an error the job fails again, and says why.
-                let _ = store.data.free_range(from, range);
-            }
+        if let DataOp::Copy { from, offset, .. } = job.op
+            && let Some(range) = store.queues.unneeded_source(at, offset)
+        {
+            // After an error the job fails again, and says why.
+            let _ = store.data.free_range(from, range);
         }
     }
 

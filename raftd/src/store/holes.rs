@@ -23,13 +23,13 @@
 
 use super::Store;
 use crate::env::tuning::orders_allocation;
-use crate::fs::extent::{self, SearchResult, EXTENT_BLOCKS};
-use crate::fs::file::{self, FileNo};
 use crate::fs::DataOp;
+use crate::fs::extent::{self, EXTENT_BLOCKS, SearchResult};
+use crate::fs::file::{self, FileNo};
 use crate::meta::MetaResult;
 use crate::util::Mutex;
-use common::checksum::{block_checksum, UNKNOWN, UNVERIFIED};
-use common::fs::{InodeNo, BLOCK};
+use common::checksum::{UNKNOWN, UNVERIFIED, block_checksum};
+use common::fs::{BLOCK, InodeNo};
 use std::collections::BTreeMap;
 
 /// Inodes that are listed under one lock.

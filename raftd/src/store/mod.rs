@@ -92,7 +92,7 @@ mod sweep;
 pub mod types;
 pub mod wal;
 
-pub use self::error::{StoreError, CLONED};
+pub use self::error::{CLONED, StoreError};
 pub use self::file_io::SHRINK_MAX;
 
 use self::queue::Queues;
@@ -104,7 +104,7 @@ use crate::env::file::{self, Disk, Flock};
 use crate::fs::OpError;
 use crate::meta::digest::DigestHistory;
 use crate::meta::{self, Meta, MetaError};
-use crate::util::{outer_path, Mutex};
+use crate::util::{Mutex, outer_path};
 use account::Account;
 use checkpoint::Trigger;
 use common::conf::Conf;

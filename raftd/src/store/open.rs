@@ -30,7 +30,7 @@ use super::datadir::{quarantine, recover};
 use super::error::damaged_parts;
 use super::log_store::LogStore;
 use super::position::Position;
-use super::{at, salvage, StoreError, StoreOptions};
+use super::{StoreError, StoreOptions, at, salvage};
 use crate::env::file::sync_dir;
 use crate::fs;
 use crate::meta::{Meta, MetaError};

@@ -14,9 +14,9 @@
 
 //! Pauses the queue of one backing file, where the file, its checksums and its size agree.
 
-use super::queue::Pause;
 use super::Store;
-use crate::env::clock::{timeout_at, Instant};
+use super::queue::Pause;
+use crate::env::clock::{Instant, timeout_at};
 use crate::fs::file;
 use common::fs::InodeNo;
 use futures_util::FutureExt;

@@ -32,20 +32,20 @@
 use super::account::Account;
 use super::checksum::Edges;
 use super::reserves::Backlog;
-use crate::env::clock::{timeout, Instant};
+use crate::env::clock::{Instant, timeout};
 use crate::env::tuning::scaled;
+use crate::fs::DataOp;
 use crate::fs::file_limit::checksum_files;
 use crate::fs::payload::{Location, Payload};
 use crate::fs::snapshot::is_copy;
-use crate::fs::DataOp;
 use crate::util::{Condvar, Mutex};
 use bytes::Bytes;
-use common::fs::{InodeNo, BLOCK};
+use common::fs::{BLOCK, InodeNo};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{oneshot, Notify};
+use tokio::sync::{Notify, oneshot};
 
 /// An idle worker looks for jobs after this time, so that a small write wakes no thread.
 const TICK: Duration = Duration::from_millis(10);
@@ -663,7 +663,7 @@ impl Queues {
             match job.op {
                 DataOp::Copy { offset, .. } => end = end.min(offset),
                 DataOp::Truncate { ino, size } if ino == at.queue => {
-                    return Some(size.next_multiple_of(BLOCK)..end).filter(|it| !it.is_empty())
+                    return Some(size.next_multiple_of(BLOCK)..end).filter(|it| !it.is_empty());
                 }
                 _ => break,
             }

@@ -22,14 +22,14 @@
 //!
 //! As always in a replay, later entries rewrite the checksums of the blocks that they change.
 
-use super::checksum::{in_record, SUM_LEN};
-use super::replay_zeros::DISK_BLOCK;
 use super::Store;
+use super::checksum::{SUM_LEN, in_record};
+use super::replay_zeros::DISK_BLOCK;
 use crate::env::file::is_unreadable;
-use crate::fs::extent::{self, Bitmap, EXTENT_BLOCKS};
 use crate::fs::DataOp;
-use common::checksum::{block_checksum, UNKNOWN, UNVERIFIED};
-use common::fs::{InodeNo, BLOCK};
+use crate::fs::extent::{self, Bitmap, EXTENT_BLOCKS};
+use common::checksum::{UNKNOWN, UNVERIFIED, block_checksum};
+use common::fs::{BLOCK, InodeNo};
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;

@@ -24,7 +24,7 @@
 
 use crate::fs::extent::{self, EXTENT_BLOCKS};
 use crate::fs::op::Command;
-use crate::fs::{file, DataOp};
+use crate::fs::{DataOp, file};
 use crate::meta::{MetaResult, View};
 use common::fs::BLOCK;
 use std::ops::Range;

@@ -36,7 +36,7 @@
 
 use crate::env::file::Disk;
 use crate::env::tuning::scaled;
-use crate::fs::superblock::{Capacity, Superblock, LOW_SPACE};
+use crate::fs::superblock::{Capacity, LOW_SPACE, Superblock};
 use crate::meta::MapSpace;
 use common::fs::BLOCK;
 

@@ -33,26 +33,26 @@ use super::account::Need;
 use super::position::Position;
 use super::queue::Job;
 use super::types::{Entry, EntryPayload, LogId, StoredMembership, TypeConfig};
-use super::{checkpoint, file_io, replay_zeros, Store};
+use super::{Store, checkpoint, file_io, replay_zeros};
 use crate::env::clock::Instant;
 use crate::env::task::block_in_place;
 use crate::env::tuning::orders_allocation;
 use crate::fs::batch::Step;
 use crate::fs::op::{Op, Origin};
 use crate::fs::payload::Payload;
-use crate::fs::{self, capacity, superblock, Change, DataOp, Verdict};
+use crate::fs::{self, Change, DataOp, Verdict, capacity, superblock};
 use crate::meta::{self, MetaError, View};
 use crate::metrics::APPLY;
 use crate::util::invalid;
 use common::fatal;
-use common::fs::{FallocateMode, NodeId, Time, BLOCK};
+use common::fs::{BLOCK, FallocateMode, NodeId, Time};
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftLogStorage, RaftStateMachine, Snapshot, SnapshotMeta};
 use openraft::{OptionalSend, RaftLogReader, RaftSnapshotBuilder};
 use std::future::Future;
 use std::io;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::sync::watch;
 
 /// Approximate size of an entry in the log, without its payload.
@@ -406,11 +406,7 @@ fn need(store: &Store, steps: &[Step]) -> Need {
 
 /// Runs `f`.  If it `may_block`, the runtime first moves its other tasks off this thread.
 fn blocking<T>(may_block: bool, f: impl FnOnce() -> T) -> T {
-    if may_block {
-        block_in_place(f)
-    } else {
-        f()
-    }
+    if may_block { block_in_place(f) } else { f() }
 }
 
 /// Placeholder for the data of a snapshot.  openraft treats a checkpoint as a snapshot, which

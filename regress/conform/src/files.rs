@@ -14,11 +14,11 @@
 
 //! File operations whose errors name the call.  Unlike those of std, they check close(2).
 
-use crate::fault::{expect, During, Fault, Result};
+use crate::fault::{During, Fault, Result, expect};
 use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::{self, AtFlags, OFlag};
-use nix::sys::stat::{fstatat, Mode, SFlag};
+use nix::sys::stat::{Mode, SFlag, fstatat};
 use nix::unistd::{self, UnlinkatFlags};
 use std::ffi::{CStr, CString};
 use std::fs::{self, File, Metadata};

@@ -17,13 +17,13 @@
 use crate::churn::Churn;
 use crate::fault::{Fault, Result};
 use crate::files;
-use crate::node::{is_openbsd, Node};
+use crate::node::{Node, is_openbsd};
 use crate::options::Options;
 use crate::report::{Progress, Verdict};
 use std::fmt::{self, Display};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -230,10 +230,12 @@ pub fn meanwhile<I: Send, T>(
         for mut item in items {
             let done = &done;
             let background = &background;
-            scope.spawn(move || loop {
-                background(&mut item);
-                if done.load(Ordering::Relaxed) {
-                    break;
+            scope.spawn(move || {
+                loop {
+                    background(&mut item);
+                    if done.load(Ordering::Relaxed) {
+                        break;
+                    }
                 }
             });
         }

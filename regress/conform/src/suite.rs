@@ -21,7 +21,7 @@ use crate::files;
 use crate::node::Node;
 use crate::options::Options;
 use crate::report::{Progress, Report, Verdict};
-use crate::run::{in_parallel, meanwhile, Run};
+use crate::run::{Run, in_parallel, meanwhile};
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex};
 use std::thread;

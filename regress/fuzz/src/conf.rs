@@ -15,8 +15,8 @@
 //! dfsd.conf: a file has either errors or a result, which is within the limits of dfsd.conf(5)
 //! and is printed in a form that parses back to the same.
 
-use crate::input::source_path;
 use crate::Target;
+use crate::input::source_path;
 use common::conf::{self, Conf};
 use config::{file, grammar, parser::Parser, print::print_config};
 use std::fs;
@@ -132,9 +132,11 @@ fn check_limits(c: &Conf) {
     check_path(&c.socket, conf::SOCKET_PATH_MAX);
     for (i, peer) in c.peers.iter().enumerate() {
         assert!(conf::NODE_RANGE.contains(&peer.id.0) && peer.addr.port() != 0);
-        assert!(c.peers[..i]
-            .iter()
-            .all(|p| p.id != peer.id && p.addr != peer.addr));
+        assert!(
+            c.peers[..i]
+                .iter()
+                .all(|p| p.id != peer.id && p.addr != peer.addr)
+        );
     }
     for (i, mount) in c.mounts.iter().enumerate() {
         check_path(&mount.point, conf::PATH_MAX);

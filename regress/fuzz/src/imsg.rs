@@ -15,10 +15,10 @@
 //! imsg frames of every channel, through a socket pair: the result does not depend on how the bytes
 //! arrive, no byte is lost, an error is final, and a message survives being sent again.
 
-use crate::input::{golden, Input, SEPARATOR};
 use crate::Target;
+use crate::input::{Input, SEPARATOR, golden};
 use common::imsg::{
-    Imsg, Imsgbuf, Message, ReadStatus, IMSG_HEADER_SIZE, IMSG_VERSION, MAX_IMSGSIZE,
+    IMSG_HEADER_SIZE, IMSG_VERSION, Imsg, Imsgbuf, MAX_IMSGSIZE, Message, ReadStatus,
 };
 use common::{ctl, hook, msg};
 use std::io::Write;

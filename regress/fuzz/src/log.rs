@@ -18,14 +18,14 @@
 //! prefix, which reaches the last intact durability marker.  Reopening changes nothing.  A log with
 //! forged records (log_image.rs) must not cause a panic.
 
-use crate::input::{golden, Input, SEPARATOR};
-use crate::log_image::{Contents, Image, Kind, Record, FORGED, HEADER_LEN, SEGMENT_SIZE, START};
 use crate::Target;
+use crate::input::{Input, SEPARATOR, golden};
+use crate::log_image::{Contents, FORGED, HEADER_LEN, Image, Kind, Record, SEGMENT_SIZE, START};
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 use raftd::store::log_store::{LogOptions, LogStore};
 use raftd::store::types::EntryPayload;
-use raftd::store::wal::scan::{scan, ScanItem};
-use raftd::store::wal::{SegmentId, WalError, ENTRY_MAX};
+use raftd::store::wal::scan::{ScanItem, scan};
+use raftd::store::wal::{ENTRY_MAX, SegmentId, WalError};
 use std::fs;
 use std::path::Path;
 use std::sync::LazyLock;

@@ -15,8 +15,8 @@
 //! Peer frames: the result does not depend on how the bytes arrive, buffers stay within the limits,
 //! payloads match their checksums, and a message survives being encoded again.
 
-use crate::input::{golden, Input, SEPARATOR};
 use crate::Target;
+use crate::input::{Input, SEPARATOR, golden};
 use bytes::{Bytes, BytesMut};
 use raftd::fs::payload::Payload;
 use raftd::peer::frame::parse;

@@ -15,8 +15,8 @@
 //! Scripts of dfsctl txn: a plan is within the limits, survives being printed with every path
 //! quoted, and is refused without its final `commit`.
 
-use crate::conf::check_path;
 use crate::Target;
+use crate::conf::check_path;
 use common::transaction::{Access, Expect, ITEMS_MAX};
 use files::plan::{Action, Plan, UserPath};
 use files::script::parse;
@@ -62,10 +62,11 @@ fn quote(text: &str) -> String {
 
 fn path(path: &UserPath) -> String {
     check_path(path.as_path(), 4096);
-    assert!(path
-        .as_path()
-        .iter()
-        .all(|name| name.len() <= common::fs::NAME_MAX));
+    assert!(
+        path.as_path()
+            .iter()
+            .all(|name| name.len() <= common::fs::NAME_MAX)
+    );
     quote(path.as_str())
 }
 

@@ -15,8 +15,8 @@
 //! Join tokens: a token has a valid cluster name, survives being encoded again, and is refused with
 //! one wrong digit.  An input is tried as text, and as the bytes before the checksum.
 
-use crate::input::SEPARATOR;
 use crate::Target;
+use crate::input::SEPARATOR;
 use common::conf::is_cluster_name;
 use raftd::cluster::token::Token;
 

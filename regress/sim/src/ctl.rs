@@ -15,7 +15,7 @@
 //! A client of the control socket, in the place of dfsctl(8).
 
 use crate::host::Host;
-use common::ctl::{CtlRep, CtlReq, CTL_FRAME_MAX};
+use common::ctl::{CTL_FRAME_MAX, CtlRep, CtlReq};
 use common::imsg::{Imsgbuf, ReadStatus};
 use std::io;
 use std::time::{Duration, Instant};

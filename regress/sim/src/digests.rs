@@ -66,9 +66,11 @@ pub fn store(host: usize) -> Arc<Store> {
 }
 
 pub fn start() {
-    std::thread::spawn(|| loop {
-        std::thread::sleep(INTERVAL);
-        CHECKER.lock().unwrap().sample();
+    std::thread::spawn(|| {
+        loop {
+            std::thread::sleep(INTERVAL);
+            CHECKER.lock().unwrap().sample();
+        }
     });
 }
 

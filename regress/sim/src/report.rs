@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 use std::fmt::{Arguments, Write};
 use std::fs::File;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::io::{stderr, Write as _};
+use std::io::{Write as _, stderr};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, OnceLock};

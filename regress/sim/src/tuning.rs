@@ -51,12 +51,17 @@ pub fn draw(is_openbsd: bool) -> Overrides {
     if chance(0.4) {
         values.extend([(IndirectWriteMin, 8 << 10), (IndirectGroupMin, 8 << 10)]);
     }
-    std::env::set_var("DFSD_DEAD_AFTER", log_uniform(3, 20).to_string());
+    set_dead_after(log_uniform(3, 20));
     Overrides {
         values,
         is_openbsd,
         sync: crate::kernel::inodes::sync,
     }
+}
+
+/// Sets the seconds after which the leader presumes a node dead.
+pub fn set_dead_after(seconds: u64) {
+    crate::intercept::set_variable("DFSD_DEAD_AFTER", &seconds.to_string());
 }
 
 /// Makes this a seed with small disks.  They stand for 700 to 1200 MiB, and raftd's reserves, log

@@ -21,7 +21,7 @@ use common::ctl::{CtlPath, CtlReq, MemberRole};
 use common::fs::NodeId;
 use common::getopt::Args;
 use common::log::reason;
-use common::snapshot::{is_valid_name, Grace, Schedule};
+use common::snapshot::{Grace, Schedule, is_valid_name};
 use common::text::parse_size;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, BufRead, Read};

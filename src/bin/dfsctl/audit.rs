@@ -17,7 +17,7 @@
 
 use crate::client::{self, Connection, Reply};
 use crate::files::report::{Failure, Outcome};
-use common::ctl::audit::{shorten, AuditReq, Audited, LOGIN_MAX, TEXT_MAX};
+use common::ctl::audit::{AuditReq, Audited, LOGIN_MAX, TEXT_MAX, shorten};
 use common::ctl::{CtlReq, CtlResult};
 use common::getopt::shell_word;
 use std::ffi::OsString;

@@ -21,8 +21,8 @@ use common::ctl::margin::Margin;
 use common::ctl::member::CtlToken;
 use common::ctl::snapshot::{CtlSchedule, CtlSnapshot, CtlSnapshotTotals};
 use common::ctl::{
-    CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlRep, CtlReq,
-    CtlRequest, CtlResult, CtlSource, CtlSummary, CtlSync, CtlVerified, CTL_FRAME_MAX,
+    CTL_FRAME_MAX, CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery,
+    CtlRep, CtlReq, CtlRequest, CtlResult, CtlSource, CtlSummary, CtlSync, CtlVerified,
 };
 use common::fs::{MinFree, NodeId};
 use common::imsg::{ImsgError, Imsgbuf, ReadStatus};

@@ -17,10 +17,10 @@
 use crate::client::Records;
 use crate::json::{array, object, quoted};
 use crate::output::Align::{Left, Right};
-use crate::output::{or_dash, table, visible, Column};
+use crate::output::{Column, or_dash, table, visible};
+use common::ctl::PeerState;
 use common::ctl::cluster::{CtlOverview, Scrub};
 use common::ctl::snapshot::Utc;
-use common::ctl::PeerState;
 use common::fs::NodeId;
 use std::collections::BTreeSet;
 

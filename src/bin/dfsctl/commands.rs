@@ -15,14 +15,14 @@
 //! One row for each command.  The parser, the help and the shell completions all read these rows.
 
 use crate::arguments::*;
-use crate::backup::{diff, export, import, mirror, restore, Target};
+use crate::backup::{Target, diff, export, import, mirror, restore};
 use crate::files::{self, report::Outcome};
 use crate::flags::Operand::{self, *};
-use common::ctl::audit::Audited;
+use Action::{Backup, Files, Health, Help, Lock, Next, Options, Recover, Send, Top, Words};
 use common::ctl::CtlReq::{self, *};
+use common::ctl::audit::Audited;
 use common::getopt::Args;
 use std::ffi::OsString;
-use Action::{Backup, Files, Health, Help, Lock, Next, Options, Recover, Send, Top, Words};
 
 /// The getopt(3) string of the options before the command.
 pub const GLOBAL_OPTIONS: &str = "D:hIjNs:Vy";

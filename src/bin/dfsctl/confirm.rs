@@ -21,7 +21,7 @@ use crate::audit;
 use crate::files::report::{Failure, Outcome};
 use crate::flags::Flags;
 use crate::output::show_progress;
-use common::log::{logit, Priority};
+use common::log::{Priority, logit};
 use common::text::escape;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};

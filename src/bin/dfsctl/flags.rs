@@ -15,9 +15,9 @@
 //! The options that every command has: -h, --help, -I, -y; and -j, where its row lists it.
 //! They are taken out of the arguments before the command parses them.
 
+use Operand::{Directory, File, Program};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use Operand::{Directory, File, Program};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags {

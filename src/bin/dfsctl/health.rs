@@ -14,13 +14,13 @@
 
 //! dfsctl health: prints the problems of the cluster, and exits like a monitoring plugin.
 
-use crate::client::{self, restrict, Records, Reply};
+use crate::client::{self, Records, Reply, restrict};
 use crate::files::report::{Failure, Outcome};
 use crate::json;
 use crate::output::{duration, label, legend, size};
 use crate::watchdog::Watchdog;
-use common::ctl::health::{CtlProblem, Severity};
 use common::ctl::CtlReq;
+use common::ctl::health::{CtlProblem, Severity};
 use common::fs::NodeId;
 use common::getopt::Args;
 use common::log::reason;
@@ -115,7 +115,7 @@ fn query(socket: &Path) -> Health {
     Health::unknown(
         match client::request(&mut connection, &CtlReq::ShowHealth, |_| ()) {
             Ok(Reply::Records(records)) if !records.nodes.is_empty() => {
-                return Health::new(*records)
+                return Health::new(*records);
             }
             Ok(Reply::Error(e)) => e,
             Ok(Reply::Result(result)) => result.to_string(),

@@ -16,7 +16,7 @@
 
 use crate::client::{self, Records, Reply};
 use crate::output::{self, print, show_progress, visible};
-use common::ctl::member::{two_voters_warning, APPLY_STOPPED, LOG_DISK_FULL, RESYNC_DISK_FULL};
+use common::ctl::member::{APPLY_STOPPED, LOG_DISK_FULL, RESYNC_DISK_FULL, two_voters_warning};
 use common::ctl::{CtlPeer, CtlReq, CtlSummary, MemberRole, MountState, PeerState, Role};
 use common::{fatalx, log_warnx};
 use std::path::Path;

@@ -40,7 +40,7 @@ mod link;
 mod terminal;
 
 use crate::arguments::normalize;
-use crate::client::{self, restrict, Reply};
+use crate::client::{self, Reply, restrict};
 use command::Runner;
 use common::ctl::lock::LockAction;
 use common::ctl::{CtlMount, CtlReq, CtlResult};
@@ -48,7 +48,7 @@ use common::getopt::Args;
 use common::log_warnx;
 use common::sys::process::job;
 use common::sys::signal::{self, Signal};
-use exit::{fail, refusal, Failure, EX_NOINPUT, EX_OSERR, EX_UNAVAILABLE, EX_USAGE};
+use exit::{EX_NOINPUT, EX_OSERR, EX_UNAVAILABLE, EX_USAGE, Failure, fail, refusal};
 use guard::Guard;
 use link::Link;
 use std::ffi::OsString;

@@ -63,13 +63,13 @@ mod top;
 mod watchdog;
 
 use backup::Target;
-use client::{restrict, Records, Reply};
+use client::{Records, Reply, restrict};
 use commands::Action;
 use common::conf::DEFAULTS;
 use common::ctl::audit::Audited;
 use common::ctl::describe::{Flag, Report};
 use common::ctl::{CtlReq, CtlResult, CtlVerified};
-use common::getopt::{getopt, Args};
+use common::getopt::{Args, getopt};
 use common::sys::privilege::is_root;
 use common::text::escape;
 use common::{fatal, fatalx, log};
@@ -137,7 +137,7 @@ fn main() -> ExitCode {
     let command = match parser::parse(&args.operands, &mut flags) {
         Ok(command) => command,
         Err(invalid) if args.operands.is_empty() => {
-            return usage_error(&format_args!("{USAGE}\n{invalid}"))
+            return usage_error(&format_args!("{USAGE}\n{invalid}"));
         }
         Err(invalid) => return usage_error(&invalid),
     };
@@ -194,7 +194,7 @@ fn main() -> ExitCode {
         (_, Some(CtlReq::Restart), _) => return restart::main(&socket),
         (_, Some(req), _) => req,
         (Action::Send(_) | Action::Words(_) | Action::Options(_) | Action::Top, None, _) => {
-            return invalid(Failure::Usage)
+            return invalid(Failure::Usage);
         }
     };
     let description = req.describe(None);

@@ -16,6 +16,7 @@
 //! Every string from raftd goes through `visible`.
 
 use crate::client::Records;
+use Align::{Left, Right};
 use common::conf::DEFAULTS;
 use common::ctl::describe::Report;
 use common::ctl::health::CtlNode;
@@ -35,7 +36,6 @@ use common::text::is_unprintable;
 use std::io::{self, IsTerminal, Write};
 use std::net::SocketAddr;
 use std::time::UNIX_EPOCH;
-use Align::{Left, Right};
 
 /// Formats a report as complete lines.  Scripts count the lines of a table, and its
 /// fields from both ends, so names and notices appear only `with_names`, which is -N.
@@ -489,7 +489,9 @@ fn recoveries(recoveries: &[CtlRecovery]) -> String {
         } else {
             ", without node "
         };
-        format!("{ago} ago node {node} was recovered as a one-node cluster at entry {index}{without}{lost}\n")
+        format!(
+            "{ago} ago node {node} was recovered as a one-node cluster at entry {index}{without}{lost}\n"
+        )
     };
     recoveries.iter().map(line).collect()
 }

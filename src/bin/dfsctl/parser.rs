@@ -15,11 +15,11 @@
 //! Finds the row of a command line or its abbreviation, and formats the help.
 
 use crate::arguments::superfluous;
-use crate::commands::{rows, Action::*, Row, Table, MAIN};
+use crate::commands::{Action::*, MAIN, Row, Table, rows};
 use crate::files::report::{Failure, Outcome};
 use crate::flags::{Flags, Operand};
 use common::ctl::CtlReq;
-use common::getopt::{getopt, Args};
+use common::getopt::{Args, getopt};
 use common::node_name;
 use common::text::escape;
 use std::ffi::OsString;
@@ -179,7 +179,7 @@ pub fn parse(mut words: &[OsString], flags: &mut Flags) -> Result<Command, Strin
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::{row, LOG, SHOW, SNAPSHOT};
+    use crate::commands::{LOG, SHOW, SNAPSHOT, row};
 
     /// The words of each release, at each position.  Append here when a release is made.
     const RELEASED: &[(Table, &str)] = &[

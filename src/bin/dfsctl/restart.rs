@@ -17,8 +17,8 @@
 
 use crate::client::{self, Connection, Reply};
 use crate::watchdog::Watchdog;
-use common::ctl::{CtlReq, CtlResult, MountState, CTL_FRAME_MAX};
-use common::imsg::{ImsgError, IMSG_VERSION};
+use common::ctl::{CTL_FRAME_MAX, CtlReq, CtlResult, MountState};
+use common::imsg::{IMSG_VERSION, ImsgError};
 use common::{fatal, fatalx, log_warnx};
 use std::io::ErrorKind;
 use std::os::unix::net::UnixStream;

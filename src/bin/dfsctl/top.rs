@@ -23,7 +23,7 @@ use common::ctl::CtlReq;
 use common::getopt::Args;
 use common::load::{Order, Query, ROWS, SECONDS};
 use common::log::reason;
-use common::sys::poll::{poll, PollFd, PollFlags};
+use common::sys::poll::{PollFd, PollFlags, poll};
 use common::sys::signal::Signal::{SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP};
 use common::sys::signal::{self, Signals};
 use common::sys::terminal::{self, Keys};
@@ -62,7 +62,7 @@ pub fn parse(args: Args) -> Outcome<CtlReq> {
             (_, word) => {
                 return Err(Failure::Error(format!(
                     "{word}: not ops, read, write or time"
-                )))
+                )));
             }
         }
     }

@@ -17,11 +17,11 @@
 //! A thread enforces it, because a socket timeout does not cover connect(2) on all systems, and
 //! begins again with every byte.
 
-use common::ctl::{describe::Flag, CtlReq};
+use common::ctl::{CtlReq, describe::Flag};
 use common::sys::pledge::pledge_thread;
 use common::{fatal, fatalx};
 use std::path::Path;
-use std::sync::mpsc::{channel, RecvTimeoutError, Sender};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 

@@ -19,11 +19,13 @@
 //! manual page says that the original does.  The calling conventions of 64-bit Linux pass variadic
 //! integers like fixed ones.
 
+#![allow(unsafe_op_in_unsafe_fn)]
+
 use super::thread::{self, Routine};
-use super::{direct, emulate, handle, is_diverted, FIRST_VIRTUAL};
 use super::{Call, FileCall, Outcome, Real, SocketCall, Timeout};
+use super::{FIRST_VIRTUAL, direct, emulate, handle, is_diverted};
 use libc::{epoll_event, iovec, msghdr, pollfd, pthread_attr_t, pthread_t, timespec};
-use std::ffi::{c_char, c_int, c_void, CStr, OsStr};
+use std::ffi::{CStr, OsStr, c_char, c_int, c_void};
 use std::io::{IoSlice, IoSliceMut};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -34,10 +36,10 @@ use std::time::Duration;
 /// Each body evaluates to an `Outcome`, and can make the original call through `$real`.
 macro_rules! wrappers {
     ($real:ident; $(wrap fn $name:ident($($arg:ident: $ty:ty),*) -> $ret:ty $body:block)*) => {$(
-        #[export_name = concat!("__wrap_", stringify!($name))]
+        #[unsafe(export_name = concat!("__wrap_", stringify!($name)))]
         #[allow(unused_variables)]
         unsafe extern "C" fn $name($($arg: $ty),*) -> $ret {
-            extern "C" {
+            unsafe extern "C" {
                 #[link_name = concat!("__real_", stringify!($name))]
                 fn original($($arg: $ty),*) -> $ret;
             }
@@ -276,7 +278,7 @@ wrappers! { real;
 }
 
 /// Replaced instead of wrapped, because the crate getrandom looks it up with dlsym(3).
-#[no_mangle]
+#[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buf: *mut u8, len: usize, flags: u32) -> isize {
     if len == 0 || !is_diverted() {
         return direct(|| libc::syscall(libc::SYS_getrandom, buf, len, flags)) as isize;

@@ -21,15 +21,15 @@
 mod calls;
 mod thread;
 
-pub use thread::{pin_to_cpu, Baton};
+pub use thread::{Baton, pin_to_cpu};
 
 use std::cell::Cell;
 use std::ffi::c_int;
 use std::io::{IoSlice, IoSliceMut};
 use std::os::fd::RawFd;
 use std::path::Path;
-use std::sync::atomic::AtomicU32;
 use std::sync::OnceLock;
+use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 pub type ThreadId = usize;
@@ -181,6 +181,12 @@ fn handle(call: Call<'_, '_>, real: Real<'_>) -> Outcome {
 /// Like `handle`, for a call that the real kernel never sees.
 fn emulate(call: Call<'_, '_>) -> Outcome {
     handle(call, &|| Err(libc::ENOSYS))
+}
+
+/// Sets a variable of the environment.
+pub fn set_variable(name: &str, value: &str) {
+    // SAFETY: the simulator runs one thread at a time.
+    unsafe { std::env::set_var(name, value) };
 }
 
 /// Duplicates a real descriptor that the handler was given.

@@ -14,11 +14,11 @@
 
 //! Real threads that run only while they hold a baton.
 
-use super::{direct, emulate, is_diverted, terminate, Call, THREAD};
+use super::{Call, THREAD, direct, emulate, is_diverted, terminate};
 use std::ffi::{c_int, c_void};
 use std::ptr;
-use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
 pub(super) type Routine = extern "C" fn(*mut c_void) -> *mut c_void;
 
@@ -90,9 +90,12 @@ pub(super) unsafe fn create(
         id,
     }));
     let arg = ptr::from_ref(start).cast_mut().cast();
-    let error = direct(|| libc::pthread_create(handle, attr, begin, arg));
+    // SAFETY: the caller vouches for the pointers, and `start` is never freed.
+    let error = direct(|| unsafe { libc::pthread_create(handle, attr, begin, arg) });
     if error == 0 {
-        let id = emulate(Call::Spawn(*handle, &start.baton)).expect("thread ID");
+        // SAFETY: pthread_create has just filled it.
+        let handle = unsafe { *handle };
+        let id = emulate(Call::Spawn(handle, &start.baton)).expect("thread ID");
         start.id.store(id, Ordering::Relaxed);
     }
     error

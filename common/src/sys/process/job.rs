@@ -15,8 +15,8 @@
 //! Process groups and job control, for a program that runs a command of the user.
 
 use nix::errno::Errno;
-use nix::sys::signal::{kill, SigSet, SigmaskHow, Signal};
-use nix::sys::stat::{fstat, SFlag};
+use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill};
+use nix::sys::stat::{SFlag, fstat};
 use nix::unistd::{self, ForkResult, Pid};
 use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};

@@ -16,7 +16,7 @@
 //! rules, use terminals and the C library's name services, and reduce their promises in steps.
 
 use super::{
-    all, arg_bits_equal, arg_equals, opens_for_reading, Promised, OPEN, RPATH, SOCKET_TYPE,
+    OPEN, Promised, RPATH, SOCKET_TYPE, all, arg_bits_equal, arg_equals, opens_for_reading,
 };
 use libc::{c_int, c_long};
 use seccompiler::BpfProgram;

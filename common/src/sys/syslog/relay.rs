@@ -16,11 +16,11 @@
 //! only the priority and the text, which is escaped and cut; the parent adds name and pid.
 
 use super::device::{self, Device};
-use super::{truncate, Priority, LINE_MAX};
+use super::{LINE_MAX, Priority, truncate};
 use crate::sys::poll::{self, PollFd, PollFlags};
 use crate::sys::socket;
 use crate::text::escape;
-use nix::sys::socket::{shutdown, Shutdown};
+use nix::sys::socket::{Shutdown, shutdown};
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind, IoSliceMut};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};

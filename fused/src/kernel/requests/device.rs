@@ -15,12 +15,12 @@
 //! What several requests have in common: identifying the caller, interrupts, and locking.
 
 use crate::kernel::convert::{call, empty_reply, inode, lock_in, sent_cred};
-use crate::kernel::handover::{is_resent, RESENT};
+use crate::kernel::handover::{RESENT, is_resent};
 use crate::kernel::relay;
 use crate::ops::abandon::{Changed, Outcome};
 use crate::ops::interrupt::CallKind;
 use crate::ops::{Caller, FilePos, Ops, Reply};
-use crate::state::latency::{Tag, METER};
+use crate::state::latency::{METER, Tag};
 use common::fs::{Cred, Fh, InodeNo};
 use common::histogram::RequestClass as Class;
 use common::load::Requester;

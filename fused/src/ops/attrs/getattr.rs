@@ -16,13 +16,13 @@
 
 use crate::ops::errno::errno;
 use crate::ops::names::Getattr;
-use crate::ops::request::{attr_of, unexpected_response, FALLBACK_TIMEOUT};
+use crate::ops::request::{FALLBACK_TIMEOUT, attr_of, unexpected_response};
 use crate::ops::{AttrOut, Caller, Locked, Ops, Reply, Response, State, Ticket};
 use crate::state::access::Access;
 use crate::state::ttl::Ttl;
 use crate::state::{CacheMode, Outdated, SHORT_TTL, TTL};
 use crate::util::lock;
-use common::fs::{Attr, Cred, FsError, InodeNo, Time, S_IFDIR, S_IFREG};
+use common::fs::{Attr, Cred, FsError, InodeNo, S_IFDIR, S_IFREG, Time};
 use common::msg::{FsOp, FsRep};
 use nix::errno::Errno;
 use std::time::{Duration, Instant};

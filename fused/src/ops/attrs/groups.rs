@@ -30,7 +30,7 @@ use crate::ops::request::attr_of;
 use crate::ops::{Caller, Ops};
 use crate::state::CacheMode;
 use crate::util::lock;
-use common::fs::{Attr, Cred, InodeNo, SetAttr, SetTime, S_ISGID};
+use common::fs::{Attr, Cred, InodeNo, S_ISGID, SetAttr, SetTime};
 use common::msg::FsOp;
 use nix::errno::Errno;
 use std::time::Duration;

@@ -27,7 +27,7 @@ use crate::ops::cred::IsMember;
 use crate::ops::process_table::NOTICED;
 use crate::ops::request::attr_of;
 use crate::ops::{Caller, OnResume, Ops, Reply};
-use crate::state::access::{is_permitted, Access};
+use crate::state::access::{Access, is_permitted};
 use crate::util::lock;
 use common::fs::{FsError, InodeNo};
 use common::msg::FsOp;

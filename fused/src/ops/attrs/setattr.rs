@@ -17,11 +17,11 @@
 use crate::ops::errno::errno;
 use crate::ops::request::{attr_of, unexpected_response};
 use crate::ops::{AttrOut, Caller, Completion, DataReply, Ops, Reply, Response, State};
-use crate::state::access::{capabilities_for, Access, WRITE};
+use crate::state::access::{Access, WRITE, capabilities_for};
 use crate::state::handle::Unapplied;
 use crate::state::{CacheMode, Outdated};
 use crate::util::lock;
-use common::fs::{Attr, Cred, Fh, InodeNo, SetAttr, SetTime, Statfs, FILE_MAX};
+use common::fs::{Attr, Cred, FILE_MAX, Fh, InodeNo, SetAttr, SetTime, Statfs};
 use common::msg::{FsOp, FsRep, FusedToRaftd};
 use nix::errno::Errno;
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -25,9 +25,9 @@ use crate::state::access::{Access, CAP_FOWNER};
 use crate::state::attr_readers::ANY_THREAD;
 use crate::util::lock;
 use common::edit::{Edit, Part};
-use common::fs::{Attr, Cred, FsError, InodeNo, SetAttr, S_IFMT, S_ISGID};
+use common::fs::{Attr, Cred, FsError, InodeNo, S_IFMT, S_ISGID, SetAttr};
 use common::msg::{FsOp, FsRep, FusedToRaftd};
-use common::xattr::{namespace, Namespace, XattrMode, ACL_ACCESS, XATTR_SIZE_MAX};
+use common::xattr::{ACL_ACCESS, Namespace, XATTR_SIZE_MAX, XattrMode, namespace};
 use nix::errno::Errno;
 use std::time::Instant;
 

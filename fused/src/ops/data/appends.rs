@@ -25,7 +25,7 @@
 //! realpath(3) and an append.
 
 use crate::state::saved::{Fact, Saved};
-use common::fs::{InodeNo, IO_MAX};
+use common::fs::{IO_MAX, InodeNo};
 use std::collections::{HashMap, HashSet};
 use std::time::Instant;
 

@@ -18,7 +18,7 @@
 //! is outdated, until those handles are closed.  Pins of one inode are interchangeable.
 
 use crate::state::backing::Backing;
-use common::fs::{Attr, InodeNo, BLOCK, INLINE_MAX};
+use common::fs::{Attr, BLOCK, INLINE_MAX, InodeNo};
 use common::msg::CHECKSUMS_AT_OPEN;
 use std::collections::BTreeMap;
 use std::sync::Arc;

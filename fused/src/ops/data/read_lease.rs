@@ -20,8 +20,8 @@
 
 use super::open_cache::OpenedFile;
 use crate::ops::{Ops, State};
-use crate::state::read_lease::ReadLease;
 use crate::state::CacheMode;
+use crate::state::read_lease::ReadLease;
 use crate::util::{lock, spawn, wait};
 use common::fs::InodeNo;
 use common::msg::{FsOp, FusedToRaftd};
@@ -67,14 +67,16 @@ impl State {
 /// Starts the thread that sweeps the cache, and that keeps raftd's counters right.
 pub(in crate::ops) fn start(ops: &Arc<Ops>) {
     let ops = ops.clone();
-    spawn("read lease", move || loop {
-        let mut state = lock(&ops.state);
-        while !state.uses_read_lease() {
-            state = wait(&ops.read_lease_used, state);
+    spawn("read lease", move || {
+        loop {
+            let mut state = lock(&ops.state);
+            while !state.uses_read_lease() {
+                state = wait(&ops.read_lease_used, state);
+            }
+            drop(state);
+            std::thread::sleep(SWEEP_INTERVAL);
+            ops.sweep_open_cache();
         }
-        drop(state);
-        std::thread::sleep(SWEEP_INTERVAL);
-        ops.sweep_open_cache();
     });
 }
 

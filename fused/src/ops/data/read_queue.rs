@@ -15,7 +15,7 @@
 //! The queue of the threads that read backing files.  It also finds the reads that take long.
 
 use crate::util::{lock, wait, wait_timeout};
-use common::msg::{DiskRead, DISK_READS_MAX};
+use common::msg::{DISK_READS_MAX, DiskRead};
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex};
 use std::time::{Duration, Instant};

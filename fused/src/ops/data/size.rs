@@ -57,10 +57,10 @@ impl Ops {
     /// its last reply.  If that had current attributes, caching resumes and its size check ends.
     pub fn note_request(&self, pid: u32) {
         let mut state = lock(&self.state);
-        if let Some((ino, round)) = state.data.threads.take_confirmed(pid) {
-            if let Some(inode) = state.inodes.get(ino) {
-                inode.kernel_cache.confirm(round);
-            }
+        if let Some((ino, round)) = state.data.threads.take_confirmed(pid)
+            && let Some(inode) = state.inodes.get(ino)
+        {
+            inode.kernel_cache.confirm(round);
         }
         if let Some(ino) = state.data.threads.take_finished_check(pid) {
             self.count_size_check_end(state, ino);

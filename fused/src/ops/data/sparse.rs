@@ -23,7 +23,7 @@ use crate::ops::{Caller, Completion, FilePos, Ops, Reply, Response, Wake};
 use crate::state::Outdated;
 use crate::util::lock;
 use common::fs::{
-    Cred, Fallocate, FallocateMode, Fh, FsError, InodeNo, KillPriv, Statfs, FILE_MAX, RESERVE_MAX,
+    Cred, FILE_MAX, Fallocate, FallocateMode, Fh, FsError, InodeNo, KillPriv, RESERVE_MAX, Statfs,
 };
 use common::msg::{FsOp, FsRep, FusedToRaftd};
 use nix::errno::Errno;

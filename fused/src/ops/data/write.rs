@@ -42,7 +42,7 @@ use crate::state::handle::{Report, Rollback, Unapplied};
 use crate::state::{CacheMode, Outdated};
 use crate::util::lock;
 use common::early_reply::{Returns, WriteFacts};
-use common::fs::{Cred, Fh, FsError, InodeNo, KillPriv, FILE_MAX, IO_MAX};
+use common::fs::{Cred, FILE_MAX, Fh, FsError, IO_MAX, InodeNo, KillPriv};
 use common::log_warnx;
 use common::msg::{FsOp, FsRep, FusedToRaftd};
 use common::sys::file::O_DIRECT;

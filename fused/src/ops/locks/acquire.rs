@@ -21,7 +21,7 @@
 //! know that the lock was free, and would have to refuse it until the lock lease had expired.
 
 use super::owners::Serial;
-use super::sqlite::{Need, IN_USE, PENDING};
+use super::sqlite::{IN_USE, Need, PENDING};
 use super::turn::Step;
 use crate::ops::errno::errno;
 use crate::ops::interrupt::{Call, CallKind, Tracked};
@@ -229,7 +229,7 @@ impl Ops {
                 return self.end_lock(call, Err(Errno::EINTR));
             }
             Err(e) if self.must_repeat_lock(&lock(&self.state), e) => {
-                return self.repeat_lock(call)
+                return self.repeat_lock(call);
             }
             Err(e) => return self.end_lock(call, Err(errno(e))),
         }

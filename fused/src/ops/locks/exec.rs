@@ -19,11 +19,11 @@
 //! a file with that lock for writing.  The program runs even if the lock is refused or lost.
 
 use crate::ops::{Ops, Response};
-use crate::state::access::FMODE_EXEC;
 use crate::state::CacheMode;
+use crate::state::access::FMODE_EXEC;
 use crate::util::lock;
 use common::fs::{Cred, Fh, InodeNo};
-use common::lock::{LockKind, LockRange, EXEC_OWNER};
+use common::lock::{EXEC_OWNER, LockKind, LockRange};
 use common::msg::FsOp;
 
 impl Ops {

@@ -35,7 +35,7 @@ use crate::state::saved::{Fact, FenceTarget, Saved, SavedFence};
 use crate::util::lock;
 use common::fs::{Fh, InodeNo};
 use common::lock::EXEC_OWNER;
-use common::msg::{FencedHolder, FENCED_MAX};
+use common::msg::{FENCED_MAX, FencedHolder};
 use common::sys::holder::Holder;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

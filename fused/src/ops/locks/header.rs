@@ -35,8 +35,8 @@
 //! A transaction that must rebuild the index can fail if its user may not write X-shm, or if another
 //! thread of its process begins a checkpoint.
 
-use crate::ops::errno::errno;
 use crate::ops::Ops;
+use crate::ops::errno::errno;
 use crate::util::lock;
 use common::fs::{Cred, InodeNo};
 use common::msg::FsOp;

@@ -28,7 +28,7 @@
 //! The size of the file is shared, however.  SQLite maps as much as fstat(2) reports, even if Linux
 //! has discarded that reply (state/kernel_cache.rs).  So a larger size is first pushed to the kernel.
 
-use super::header::{indexed_end, INDEX_HEADER, LOG_HEADER};
+use super::header::{INDEX_HEADER, LOG_HEADER, indexed_end};
 use crate::ops::{AttrOut, OnResume, Ops, Reply, State, Ticket};
 use crate::state::invalidate::InodeInval;
 use crate::state::saved::{Fact, Saved};

@@ -18,8 +18,8 @@
 //! cluster-wide locks they would keep one mount from rebuilding its index while another waits to
 //! write.  raftd still grants them under a guard from release 0.2.0, which lacks `WAL_USER`.
 
-use super::sqlite::{recorded_range, CHECKPOINT, GUARD_OWNER, TRANSACTION, WRITE};
 use super::LockIn;
+use super::sqlite::{CHECKPOINT, GUARD_OWNER, TRANSACTION, WRITE, recorded_range};
 use crate::ops::State;
 use common::fs::InodeNo;
 use common::lock::LockKind::{self, Exclusive, Shared};

@@ -32,8 +32,8 @@
 //! | any other lock on X-shm; rebuilding the index takes `WRITE` without `READ` | shared |
 //! | an exclusive lock on X, under which SQLite uses the index without locking it | shared |
 
-use super::owners::LOCAL;
 use super::LockIn;
+use super::owners::LOCAL;
 use crate::ops::State;
 use common::fs::InodeNo;
 use common::lock::LockKind::{self, Exclusive, Shared};

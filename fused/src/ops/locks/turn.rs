@@ -36,8 +36,8 @@
 //! So a read can have to wait for the readers on the mount that wrote last: after the death of a
 //! committing writer, and also after a large rollback or a restart of fused.
 
-use super::sqlite::{blocking_locks, guard_end, Need, GUARD_OWNER, IN_USE, PENDING, READ, RECOVER};
-use super::{header, LockIn};
+use super::sqlite::{GUARD_OWNER, IN_USE, Need, PENDING, READ, RECOVER, blocking_locks, guard_end};
+use super::{LockIn, header};
 use crate::ops::errno::errno;
 use crate::ops::{Completion, Locked, OnResume, Ops, Response, State, Ticket};
 use crate::util::lock;

@@ -25,7 +25,7 @@ use crate::ops::inflight::InflightRequest;
 use crate::ops::{Completion, Locked, OnResponse, Ops, Reply, Response, State, Ticket, Wake};
 use crate::util::lock;
 use common::fs::{Cred, Fh, InodeNo};
-use common::lock::{LockRange, EXEC_OWNER};
+use common::lock::{EXEC_OWNER, LockRange};
 use common::msg::{FsOp, FusedToRaftd};
 use std::time::{Duration, Instant};
 

@@ -24,7 +24,7 @@ use crate::ops::data::OpenOut;
 use crate::ops::errno::errno;
 use crate::ops::request::attr_of;
 use crate::ops::{Caller, Dentry, Ops, Response};
-use crate::state::access::{is_permitted, wanted_by, Access, WRITE};
+use crate::state::access::{Access, WRITE, is_permitted, wanted_by};
 use crate::state::ttl::Ttl;
 use crate::util::lock;
 use common::fs::{Attr, FsError, InodeNo, SetAttr, SetTime};

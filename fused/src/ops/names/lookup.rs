@@ -21,7 +21,7 @@ use crate::state::access::EXECUTE;
 use crate::state::ttl::Ttl;
 use crate::state::{CacheMode, SHORT_TTL};
 use crate::util::lock;
-use common::fs::{check_name, Attr, FsError, InodeNo};
+use common::fs::{Attr, FsError, InodeNo, check_name};
 use common::msg::FsOp;
 use nix::errno::Errno;
 use std::time::Instant;

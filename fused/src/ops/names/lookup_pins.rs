@@ -20,8 +20,8 @@
 
 use super::Names;
 use crate::ops::{Locked, Ops, State};
-use crate::state::saved::{Fact, Saved};
 use crate::state::CacheMode;
+use crate::state::saved::{Fact, Saved};
 use crate::util::lock;
 use common::fs::InodeNo;
 use common::msg::FsOp;

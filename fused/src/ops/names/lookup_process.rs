@@ -19,7 +19,7 @@ use crate::ops::{Ops, State};
 use crate::state::CacheMode;
 use crate::util::{lock, spawn};
 use common::fs::InodeNo;
-use common::lookup::{Reach, PATH_LEN_MAX, UNANSWERED};
+use common::lookup::{PATH_LEN_MAX, Reach, UNANSWERED};
 use common::sys::poll::{self, PollFlags};
 use std::collections::{HashMap, HashSet};
 use std::fs::File;

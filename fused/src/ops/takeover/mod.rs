@@ -19,8 +19,8 @@ mod inherit;
 mod outage;
 mod reconnect;
 
-pub(super) use self::outage::start;
 use self::outage::Outage;
+pub(super) use self::outage::start;
 use crate::state::saved::Saved;
 use common::fs::MountRoot;
 use std::collections::HashMap;

@@ -87,24 +87,26 @@ impl State {
 pub(in crate::ops) fn start(ops: &Arc<Ops>) {
     ops.begin_outage();
     let ops = ops.clone();
-    spawn("outage", move || loop {
-        std::thread::sleep(TICK);
-        let mut state = lock(&ops.state);
-        while !state.takeover.is_outage() && !state.locks.has_lease_ended() {
-            state = wait_timeout(&ops.outage_changed, state, LEASE_TICK);
+    spawn("outage", move || {
+        loop {
+            std::thread::sleep(TICK);
+            let mut state = lock(&ops.state);
+            while !state.takeover.is_outage() && !state.locks.has_lease_ended() {
+                state = wait_timeout(&ops.outage_changed, state, LEASE_TICK);
+            }
+            let is_outage = state.takeover.is_outage();
+            let late_since = state.takeover.raftd_late_since;
+            ops.check_lock_lease(state);
+            if !is_outage {
+                continue;
+            }
+            if late_since.is_some_and(|since| since.elapsed() > LATE_LIMIT) {
+                ops.limit_requests(Instant::now());
+            }
+            ops.cancel_timed_out(FsOp::is_held);
+            lock(&ops.state).recount_held();
+            ops.outage_changed.notify_all();
         }
-        let is_outage = state.takeover.is_outage();
-        let late_since = state.takeover.raftd_late_since;
-        ops.check_lock_lease(state);
-        if !is_outage {
-            continue;
-        }
-        if late_since.is_some_and(|since| since.elapsed() > LATE_LIMIT) {
-            ops.limit_requests(Instant::now());
-        }
-        ops.cancel_timed_out(FsOp::is_held);
-        lock(&ops.state).recount_held();
-        ops.outage_changed.notify_all();
     });
 }
 

@@ -15,7 +15,7 @@
 //! Connecting to raftd, at the start and after each of its restarts.  Requests wait meanwhile,
 //! within their deadlines (outage.rs).  raftd/src/mount/resume.rs is the other side.
 
-use crate::ops::{dispatch, Ops, State};
+use crate::ops::{Ops, State, dispatch};
 use crate::parent::ParentSender;
 use crate::raftd;
 use crate::state::saved::Fact;

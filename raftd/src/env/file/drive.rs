@@ -27,7 +27,7 @@
 
 use crate::util::Mutex;
 use common::log::reason;
-use common::proc::{setproctitle, wait, Pid};
+use common::proc::{Pid, setproctitle, wait};
 use common::sys::drive::{Drive, FSYNC_FLUSHES};
 use common::sys::{privilege, process::fork_call};
 use common::{fatal, log_warnx};
@@ -35,8 +35,8 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 const READY: &str = "\n";
 

@@ -42,11 +42,11 @@ mod registrar;
 mod spares;
 
 pub use self::child::start;
-pub use self::journal::{journal_bytes, Findings, Unreadable};
-pub use self::registrar::{Registration, Ticket, RECORD_FILES};
+pub use self::journal::{Findings, Unreadable, journal_bytes};
+pub use self::registrar::{RECORD_FILES, Registration, Ticket};
 
 use self::registrar::Registrar;
-use super::{drive, open_retrying, sync_dir, OpenOptionsExt};
+use super::{OpenOptionsExt, drive, open_retrying, sync_dir};
 use crate::util::{ignore_missing, outer_path};
 use common::{log_warn, log_warnx};
 use std::fs::{self, File};

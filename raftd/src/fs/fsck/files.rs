@@ -14,15 +14,15 @@
 
 //! Backing files in a salvage: each gets one owner, or is hidden, whichever records are lost.
 
-use super::{flush, for_each, for_each_inode, placeholder, put_inode, Repair, BATCH, BY_COOKIE};
+use super::{BATCH, BY_COOKIE, Repair, flush, for_each, for_each_inode, placeholder, put_inode};
 use crate::fs::dirent::decode_listed;
 use crate::fs::file::{self, FileNo, FileRecord};
 use crate::fs::inode::{self, Contents, Inode};
 use crate::fs::snapshot::is_copy;
 use crate::fs::{extent, superblock};
-use crate::meta::schema::{key, FILE};
-use crate::meta::{number, Meta, MetaResult, WriteView};
-use common::fs::{InodeNo, Time, BLOCK, S_IFREG};
+use crate::meta::schema::{FILE, key};
+use crate::meta::{Meta, MetaResult, WriteView, number};
+use common::fs::{BLOCK, InodeNo, S_IFREG, Time};
 
 /// Calls `each` for every backing file.  No view is held during the call, so it may write.
 pub fn for_each_file(

@@ -19,18 +19,18 @@
 //! `remove_all` is the only choice.  Otherwise the state machine removes snapshots one by one.
 
 use super::{
-    execute, files, flush, for_each, for_each_inode, Repair, BY_COOKIE, BY_NAME, EXTENT, INODE,
-    XATTR,
+    BY_COOKIE, BY_NAME, EXTENT, INODE, Repair, XATTR, execute, files, flush, for_each,
+    for_each_inode,
 };
 use crate::fs::extent::EXTENT_BYTES;
-use crate::fs::snapshot::{self, is_copy, Snapshot, Tree, COPY_BIT};
-use crate::fs::{file, inode, orphan, superblock, DataOp, Effects, OpError};
+use crate::fs::snapshot::{self, COPY_BIT, Snapshot, Tree, is_copy};
+use crate::fs::{DataOp, Effects, OpError, file, inode, orphan, superblock};
 use crate::meta::pages::LostKeys;
 use crate::meta::schema::{
-    key, FILE, HOLDS, ORPHAN, QUOTA, SESSION, SNAPSHOT, SNAPSHOT_QUOTAS, SUPERBLOCK, TRIM, VERSION,
-    VERSIONS_OF,
+    FILE, HOLDS, ORPHAN, QUOTA, SESSION, SNAPSHOT, SNAPSHOT_QUOTAS, SUPERBLOCK, TRIM, VERSION,
+    VERSIONS_OF, key,
 };
-use crate::meta::{number, Meta, MetaResult, View};
+use crate::meta::{Meta, MetaResult, View, number};
 use common::fs::InodeNo;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -35,13 +35,13 @@
 //! Programs lock one file to guard others, and the log does not tell which process has made a
 //! change.  The lock of a running program guards nothing, and leaves no record.
 
-use super::{get, inodes, keys, InodeLocks, Lock, LOCAL_IDS};
+use super::{InodeLocks, LOCAL_IDS, Lock, get, inodes, keys};
 use crate::fs::effects::Change;
 use crate::fs::execution::Execution;
 use crate::fs::op::{Class, Op};
 use crate::fs::{dirent, member, revoked, session};
-use crate::meta::schema::{key, FENCED, LAPSED};
-use crate::meta::{number, MetaResult, View};
+use crate::meta::schema::{FENCED, LAPSED, key};
+use crate::meta::{MetaResult, View, number};
 use common::edit::Fence;
 use common::fs::{FsError, InodeNo, SessionId};
 use common::lock::LockRange;

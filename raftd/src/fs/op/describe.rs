@@ -17,11 +17,11 @@
 
 use super::{Op, RenameHow, WriteAt};
 use crate::fs::inode_set::InodeSet;
+use Class::*;
 use common::edit::{Edit, Part};
 use common::fs::InodeNo;
 use common::lock::LockRange;
 use common::transaction::Transaction;
-use Class::*;
 
 /// A transaction with more steps `is_long`.
 const LONG_TRANSACTION: usize = 16;

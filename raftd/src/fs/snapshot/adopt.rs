@@ -19,7 +19,7 @@
 //! copies extents before it changes them, like the first.
 
 use super::copy::needs_copy;
-use super::{list, Overwrite, Tree, Versioning, EXTENT};
+use super::{EXTENT, Overwrite, Tree, Versioning, list};
 use crate::fs::data_queue::Unshared;
 use crate::fs::execution::Execution;
 use crate::fs::extent::EXTENT_BYTES;
@@ -27,8 +27,8 @@ use crate::fs::file::{self, FileNo, FileRecord, State};
 use crate::fs::inode::{self, Contents, Inode};
 use crate::fs::member::cluster_version;
 use crate::fs::{Change, OpResult, Reply};
-use crate::meta::schema::{key, VERSION, VERSIONS_OF};
-use crate::meta::{number, MetaResult, View};
+use crate::meta::schema::{VERSION, VERSIONS_OF, key};
+use crate::meta::{MetaResult, View, number};
 use common::fs::{FsError, InodeNo};
 use common::snapshot::DataOwner;
 

@@ -18,11 +18,11 @@
 //! first `Op::CopyExtents` on, a record notes which extents of the file change.  The versions of the
 //! others can be deleted, and the snapshots then read the live file again.
 
-use super::{version, Overwrite, EXTENT};
+use super::{EXTENT, Overwrite, version};
 use crate::fs::execution::Execution;
 use crate::fs::extent::{self, EXTENT_BYTES};
 use crate::fs::member::cluster_version;
-use crate::meta::schema::{key, key2, ADVANCE_COPIES};
+use crate::meta::schema::{ADVANCE_COPIES, key, key2};
 use crate::meta::{MetaResult, View};
 use common::fs::InodeNo;
 use serde::{Deserialize, Serialize};

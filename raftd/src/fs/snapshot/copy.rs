@@ -17,13 +17,13 @@
 //! A hole needs no copy.  It gets an empty version only when data is written into it, so truncating
 //! a huge sparse file stays cheap.
 
-use super::{referenced, Overwrite, Snapshot, Versioning};
-use super::{version, EXTENT};
+use super::{EXTENT, version};
+use super::{Overwrite, Snapshot, Versioning, referenced};
 use crate::fs::data_queue::Unshared;
 use crate::fs::execution::Execution;
 use crate::fs::extent::{self, Bitmap, EXTENT_BYTES};
-use crate::fs::file::{self, FileNo, COPY_BIT};
-use crate::fs::inode::{self, inode_key, Contents, Inode};
+use crate::fs::file::{self, COPY_BIT, FileNo};
+use crate::fs::inode::{self, Contents, Inode, inode_key};
 use crate::fs::superblock::{self, Superblock};
 use crate::fs::{DataOp, OpResult};
 use crate::meta::schema::key2;

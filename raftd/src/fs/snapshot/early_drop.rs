@@ -18,8 +18,8 @@
 //! time.  Apply checks again that each may go, because a hold may have come in between.
 
 use super::{is_protected, list, schedules};
-use crate::fs::execution::Execution;
 use crate::fs::OpResult;
+use crate::fs::execution::Execution;
 use crate::meta::schema::{EARLY_DROPS, GRACES};
 use crate::meta::{MetaResult, View};
 use common::fs::{FsError, Time};

@@ -14,14 +14,14 @@
 
 //! Predicts how much space dropping snapshots would free.
 
-use super::copy::{size_until, Hidden};
+use super::copy::{Hidden, size_until};
 use super::kept::{charged_snapshot, file_of, hidden_cost, version_cost};
 use super::purge::is_version_needed;
-use super::{version, Snapshot};
+use super::{Snapshot, version};
 use crate::fs::file;
 use crate::fs::superblock::Kept;
-use crate::meta::schema::{key, VERSIONS_OF};
-use crate::meta::{number, Meta, MetaResult, View};
+use crate::meta::schema::{VERSIONS_OF, key};
+use crate::meta::{Meta, MetaResult, View, number};
 use common::fs::BLOCK;
 
 /// The versions that are examined with one view, which delays apply.
@@ -94,14 +94,14 @@ fn needed_by(v: &View<'_>, heir: &Snapshot, record: &[u8], id: u64) -> MetaResul
     let Some(file) = file_of(record, old)?.filter(|file| !heir.unborn.contains(*file)) else {
         return Ok(needed);
     };
-    if let Some(hidden) = file::get(v, file)?.filter(|inode| inode.is_hidden()) {
-        if charged_snapshot(v, file)? == id {
-            // A file that has grown since is cut to the size that the remaining snapshots read.
-            let size = size_until(v, file, 0, heir, Hidden::Ignored)?;
-            let mut cost = hidden_cost(&hidden);
-            cost.blocks = cost.blocks.min(size.div_ceil(BLOCK));
-            needed.add(cost);
-        }
+    if let Some(hidden) = file::get(v, file)?.filter(|inode| inode.is_hidden())
+        && charged_snapshot(v, file)? == id
+    {
+        // A file that has grown since is cut to the size that the remaining snapshots read.
+        let size = size_until(v, file, 0, heir, Hidden::Ignored)?;
+        let mut cost = hidden_cost(&hidden);
+        cost.blocks = cost.blocks.min(size.div_ceil(BLOCK));
+        needed.add(cost);
     }
     Ok(needed)
 }

@@ -15,9 +15,9 @@
 //! Holds, which keep a snapshot from being dropped.  Unlike a pin, a hold outlasts its command.
 
 use super::{get, is_pinned, list};
-use crate::fs::execution::Execution;
 use crate::fs::OpResult;
-use crate::meta::schema::{key, HOLDS};
+use crate::fs::execution::Execution;
+use crate::meta::schema::{HOLDS, key};
 use crate::meta::{MetaResult, View};
 use common::fs::FsError;
 use common::snapshot::SnapshotKind;

@@ -15,15 +15,15 @@
 //! The space that snapshots keep: charging it to them, and hiding deleted files.
 
 use super::version::{self, Old};
-use super::{is_copy, list, put, referenced, Versioning, EXTENT, INODE};
+use super::{EXTENT, INODE, Versioning, is_copy, list, put, referenced};
 use crate::fs::data_queue::Unshared;
 use crate::fs::execution::Execution;
 use crate::fs::file::{self, FileNo};
-use crate::fs::inode::{self, inode_key, Inode};
+use crate::fs::inode::{self, Inode, inode_key};
 use crate::fs::superblock::Kept;
 use crate::meta::schema::VERSION;
-use crate::meta::{number, MetaError, MetaResult, View};
-use common::fs::{InodeNo, BLOCK};
+use crate::meta::{MetaError, MetaResult, View, number};
+use common::fs::{BLOCK, InodeNo};
 use std::collections::BTreeMap;
 
 /// The database's overhead for the two records of a version, in bytes.

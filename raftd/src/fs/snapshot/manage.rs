@@ -14,14 +14,14 @@
 
 //! Taking, pinning and dropping snapshots, and setting their schedules.
 
-use super::{get, has_space, holds, list, may_drop, put, quotas, schedules, Pin, Snapshot};
+use super::{Pin, Snapshot, get, has_space, holds, list, may_drop, put, quotas, schedules};
 use crate::fs::execution::Execution;
 use crate::fs::superblock::Kept;
-use crate::fs::{delegation, member, session, Change, OpResult};
-use crate::meta::schema::{key, SCHEDULES, SNAPSHOT_QUOTAS};
+use crate::fs::{Change, OpResult, delegation, member, session};
+use crate::meta::schema::{SCHEDULES, SNAPSHOT_QUOTAS, key};
 use common::fs::FsError;
 use common::snapshot::{
-    is_valid_name, Schedule, SnapshotKind, SCHEDULES_MAX, SLOT_MAX, SNAPSHOTS_MAX,
+    SCHEDULES_MAX, SLOT_MAX, SNAPSHOTS_MAX, Schedule, SnapshotKind, is_valid_name,
 };
 
 /// The cluster version from which a scheduled snapshot needs its schedule.

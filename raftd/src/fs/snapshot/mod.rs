@@ -63,21 +63,21 @@ mod purge;
 mod tree;
 mod version;
 
-pub use super::file::{is_copy, COPY_BIT};
+pub use super::file::{COPY_BIT, is_copy};
 pub use adopt::data_owner;
-pub use advance::{advance_copies, has_advance_copies, AdvanceCopies};
+pub use advance::{AdvanceCopies, advance_copies, has_advance_copies};
 pub use copy::{check_space_for_copies, end_of_first_copy_step, write_needs_copy};
-pub use early_drop::{early_drops, grace, graces_of_droppable, EarlyDrops};
+pub use early_drop::{EarlyDrops, early_drops, grace, graces_of_droppable};
 pub use forecast::{freed_by, kept_by};
-pub use hold::{holds, Holds};
+pub use hold::{Holds, holds};
 pub use tree::{Location, Tree};
 
 use super::inode_set::InodeSet;
 use super::superblock::{Kept, Superblock};
 use super::{quota, session, superblock};
-use crate::meta::schema::{self, key, SCHEDULES, SNAPSHOT, SNAPSHOT_QUOTAS, VERSIONS_OF};
+use crate::meta::schema::{self, SCHEDULES, SNAPSHOT, SNAPSHOT_QUOTAS, VERSIONS_OF, key};
 use crate::meta::versioned::RawAccess;
-use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
+use crate::meta::{MetaError, MetaResult, View, WriteView, decode};
 use common::fs::{InodeNo, SessionId, Time};
 use common::snapshot::{Schedule, SnapshotKind, TreeQuota};
 use serde::{Deserialize, Serialize};

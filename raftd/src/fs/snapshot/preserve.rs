@@ -14,15 +14,15 @@
 
 //! Changing inodes, directory entries and attributes without changing what snapshots see.
 
-use super::{referenced, version, Snapshot, Tree, Versioning};
-use crate::fs::dirent::{self, cookie_key, name_key, NameRecord};
+use super::{Snapshot, Tree, Versioning, referenced, version};
+use crate::fs::OpResult;
+use crate::fs::dirent::{self, NameRecord, cookie_key, name_key};
 use crate::fs::execution::Execution;
-use crate::fs::inode::{self, inode_key, Contents, Inode};
+use crate::fs::inode::{self, Contents, Inode, inode_key};
 use crate::fs::op::Op;
 use crate::fs::xattr::xattr_key;
-use crate::fs::OpResult;
-use crate::meta::versioned::VersionedKey;
 use crate::meta::MetaResult;
+use crate::meta::versioned::VersionedKey;
 use common::edit::Edit;
 use common::fs::{InodeNo, Time, TreeNo};
 

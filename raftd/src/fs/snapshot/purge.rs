@@ -17,16 +17,16 @@
 //! Each version passes to the previous snapshot if that one reads it, and is deleted otherwise.  No
 //! file data moves, and the work is proportional to what changed after the dropped snapshot.
 
-use super::copy::{visible_size, Hidden};
+use super::copy::{Hidden, visible_size};
 use super::kept::file_of;
 use super::version::{self, Old};
-use super::{list, put, referenced, Snapshot, Tree, BY_COOKIE, BY_NAME, EXTENT};
+use super::{BY_COOKIE, BY_NAME, EXTENT, Snapshot, Tree, list, put, referenced};
 use crate::fs::dirent::NameRecord;
 use crate::fs::execution::Execution;
 use crate::fs::extent::EXTENT_BYTES;
 use crate::fs::file;
-use crate::meta::schema::{key, SNAPSHOT, SNAPSHOT_QUOTAS, VERSIONS_OF};
-use crate::meta::{decode, number, MetaError, MetaResult, View};
+use crate::meta::schema::{SNAPSHOT, SNAPSHOT_QUOTAS, VERSIONS_OF, key};
+use crate::meta::{MetaError, MetaResult, View, decode, number};
 use common::fs::{Cookie, InodeNo};
 
 /// Most versions that one entry handles, which takes one or two milliseconds.

@@ -15,15 +15,15 @@
 //! Reading the files of one snapshot.  Inode numbers have no slot here.
 
 use super::version::{self, Found};
-use super::{get, quotas, Snapshot, Versioning, BY_COOKIE, BY_NAME, EXTENT, XATTR};
-use crate::fs::dirent::{decode_listed, entry_cost, name_key, NameRecord, DOT, DOTDOT};
-use crate::fs::extent::{self, SearchResult, EXTENT_BLOCKS, EXTENT_BYTES};
+use super::{BY_COOKIE, BY_NAME, EXTENT, Snapshot, Versioning, XATTR, get, quotas};
+use crate::fs::dirent::{DOT, DOTDOT, NameRecord, decode_listed, entry_cost, name_key};
+use crate::fs::extent::{self, EXTENT_BLOCKS, EXTENT_BYTES, SearchResult};
 use crate::fs::file;
-use crate::fs::inode::{self, kind_bits, Contents, Inode};
+use crate::fs::inode::{self, Contents, Inode, kind_bits};
 use crate::fs::xattr::xattr_key;
 use crate::fs::{OpError, OpResult};
 use crate::meta::schema::{key, key2};
-use crate::meta::{decode, number, MetaError, MetaResult, View};
+use crate::meta::{MetaError, MetaResult, View, decode, number};
 use common::fs::{Attr, Cookie, Dirent, FsError, InodeNo, NAME_MAX, S_IFDIR};
 use common::snapshot::TreeQuota;
 use common::xattr::namespace;

@@ -25,9 +25,9 @@
 
 use super::Versioning;
 use crate::fs::file::FileNo;
-use crate::fs::inode::{inode_key, Inode};
-use crate::meta::schema::{key, VERSION, VERSIONS_OF};
-use crate::meta::{number, MetaError, MetaResult, View, WriteView};
+use crate::fs::inode::{Inode, inode_key};
+use crate::meta::schema::{VERSION, VERSIONS_OF, key};
+use crate::meta::{MetaError, MetaResult, View, WriteView, number};
 use common::fs::InodeNo;
 
 /// The old value of a record; None if it did not exist.
@@ -131,7 +131,7 @@ pub(super) fn range<'v>(
     from: &[u8],
     prefix: &[u8],
     id: u64,
-) -> MetaResult<impl Iterator<Item = MetaResult<(&'v [u8], Found<'v>)>>> {
+) -> MetaResult<impl Iterator<Item = MetaResult<(&'v [u8], Found<'v>)>> + use<'v>> {
     let tagged = |key: &[u8]| [&[VERSION], key].concat();
     let mut live = v.range(from, prefix)?.peekable();
     let versions = v.range(&tagged(from), &tagged(prefix))?;

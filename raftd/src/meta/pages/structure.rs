@@ -29,8 +29,8 @@
 //!             numbers in descending order, W bytes each
 //! ```
 
-use super::{int, nodes, PageNode, Pages};
 use super::{BRANCH, COMMIT, DEPTH_MAX, HEAD, LAST_PAGE, LEAF, NODE, OVERFLOW, TREE, TREES, W};
+use super::{PageNode, Pages, int, nodes};
 
 const OVERFLOW_PAGE: usize = 4;
 const INTEGER_KEYS: usize = 8;

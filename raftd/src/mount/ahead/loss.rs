@@ -22,13 +22,13 @@
 use crate::env::task::block_in_place;
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
-use crate::fs::{footprint, path, Verdict};
+use crate::fs::{Verdict, footprint, path};
 use crate::meta::MetaResult;
 use crate::mount::{Client, Mounts};
 use crate::session::delegation::LossPath;
 use crate::store::state_machine::Applied;
 use common::fs::{FsError, InodeNo, ReqId};
-use common::log::{logit, Priority};
+use common::log::{Priority, logit};
 use common::log_warnx;
 use common::msg::RaftdToFused;
 use std::collections::{BTreeMap, BTreeSet, HashSet};

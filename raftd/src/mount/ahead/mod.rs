@@ -42,15 +42,15 @@ mod sync;
 
 use super::{FsResult, Mounts};
 use crate::env::clock::Instant;
+use crate::fs::Delegation;
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
-use crate::fs::Delegation;
 use crate::session::delegation::{Delegations, RecallKind};
 use crate::store::state_machine::Applied;
 use crate::util::Mutex;
 use common::fs::{Attr, InodeNo, NodeId};
-use loss::Losses;
 pub use loss::LOSS_REMEDY;
+use loss::Losses;
 pub(super) use speculate::Speculation;
 use std::sync::Arc;
 

@@ -16,13 +16,13 @@
 //!
 //! Their replies are sent under the proposer's order lock, like those to reads (mount/read_point.rs).
 
-use crate::env::clock::{timeout_at, Instant};
+use crate::env::clock::{Instant, timeout_at};
 use crate::fs::delegation::SPECULATIVE_MAX;
 use crate::fs::op::{Command, Op, RenameHow};
 use crate::fs::payload::Payload;
-use crate::fs::{apply, inode, Change, DataOp, Delegation, Effects, Outcome, Reply};
-use crate::mount::request::{wait, MutationRequest};
+use crate::fs::{Change, DataOp, Delegation, Effects, Outcome, Reply, apply, inode};
 use crate::mount::Client;
+use crate::mount::request::{MutationRequest, wait};
 use crate::raft::proposer::{Done, Permit, Speculative};
 use crate::session::delegation::LossPath;
 use crate::util::{Mutex, MutexGuard};

@@ -17,8 +17,8 @@
 //!
 //! fused caches no names of the top directory, so each path through it passes a read barrier.
 
-use super::reader::{read_error, Reader};
-use super::{answer, entry, Answer};
+use super::reader::{Reader, read_error};
+use super::{Answer, answer, entry};
 use crate::fs::snapshot::{self, Snapshot, Tree};
 use crate::fs::{Change, OpResult};
 use crate::meta::View;
@@ -26,9 +26,9 @@ use crate::mount::read::data;
 use crate::mount::{Client, FsResult};
 use bytes::Bytes;
 use common::conf::SnapshotAccess;
-use common::fs::{Attr, Cookie, Dirent, FsError, InodeNo, BLOCK, S_IFDIR};
+use common::fs::{Attr, BLOCK, Cookie, Dirent, FsError, InodeNo, S_IFDIR};
 use common::msg::{FsOp, FsRep, RaftdToFused};
-use common::snapshot::{join_ino, split_ino, SnapshotKind};
+use common::snapshot::{SnapshotKind, join_ino, split_ino};
 use std::os::unix::ffi::OsStrExt;
 
 const TOP: InodeNo = InodeNo::ROOT;

@@ -14,14 +14,14 @@
 
 //! Pages of a directory with all that an export needs, so that a small file costs no request.
 
-use super::reader::{read_error, Reader, Source};
+use super::reader::{Reader, Source, read_error};
+use crate::fs::OpResult;
 use crate::fs::inode::Contents;
 use crate::fs::snapshot::Tree;
-use crate::fs::OpResult;
-use crate::meta::schema::BY_NAME;
 use crate::meta::MetaError;
-use common::fs::{check_name, Attr, FsError, InodeNo};
-use common::snapshot::{join_ino, TreeEntry, TreeFile, TreePage};
+use crate::meta::schema::BY_NAME;
+use common::fs::{Attr, FsError, InodeNo, check_name};
+use common::snapshot::{TreeEntry, TreeFile, TreePage, join_ino};
 
 /// Most names that one page examines.  It holds the metadata lock for them, which blocks apply.
 const NAMES_MAX: usize = 512;

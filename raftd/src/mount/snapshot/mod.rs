@@ -31,18 +31,18 @@ mod reader;
 use super::read::data;
 use super::request::{run_or_spawn, wait};
 use super::{Client, FsResult};
-use crate::env::clock::{timeout_at, Instant};
+use crate::env::clock::{Instant, timeout_at};
 use crate::env::task::off_runtime;
-use crate::fs::{identity, OpResult};
+use crate::fs::{OpResult, identity};
 use crate::meta::{Meta, View};
 use bytes::Bytes;
 use common::ctl::Wait;
 use common::fs::{Attr, FsError, InodeNo, ReqId};
 use common::msg::{FsOp, FsRep};
-use common::snapshot::{encode, split_ino, BackupOp};
+use common::snapshot::{BackupOp, encode, split_ino};
 use futures_util::FutureExt;
-use reader::{find_slot, Reader};
 pub use reader::{ReadError, Source};
+use reader::{Reader, find_slot};
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
@@ -175,13 +175,13 @@ impl Client {
         let reply = |result| self.reply(id, self.applied(), result);
         let op = match op {
             FsOp::OpenSnapshot(which) => {
-                return reply(wait(self.open_snapshot(id, which, deadline)))
+                return reply(wait(self.open_snapshot(id, which, deadline)));
             }
             FsOp::Backup(_) if !self.is_dfsctl() => return reply(Err(FsError::NoPermission)),
             FsOp::Backup(op)
                 if !matches!(op, BackupOp::Origin { .. } | BackupOp::DataOwner { .. }) =>
             {
-                return reply(wait(self.commit_backup_op(op, deadline)))
+                return reply(wait(self.commit_backup_op(op, deadline)));
             }
             op => op,
         };

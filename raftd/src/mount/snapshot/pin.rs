@@ -25,12 +25,12 @@ use common::ctl::Wait;
 use common::fs::{FsError, InodeNo, ReqId};
 use common::msg::FsRep;
 use common::snapshot::{
-    is_valid_name, join_ino, BackupOp, OpenSnapshot, OpenedSnapshot, SnapshotKind,
+    BackupOp, OpenSnapshot, OpenedSnapshot, SnapshotKind, is_valid_name, join_ino,
 };
 use common::transaction::TreePath;
 use std::ops::Range;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// A hold records at most this many bytes of a path.
 const HOLD_PATH_MAX: usize = 4096;
@@ -97,7 +97,7 @@ impl Client {
             },
             BackupOp::SetOrigin { dir, cluster } => Op::SetOrigin { dir, cluster },
             BackupOp::Origin { .. } | BackupOp::DataOwner { .. } | BackupOp::ShowSnapshots => {
-                return Err(FsError::Invalid)
+                return Err(FsError::Invalid);
             }
         };
         let limit = deadline.saturating_duration_since(Instant::now());

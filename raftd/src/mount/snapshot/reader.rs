@@ -18,16 +18,16 @@
 //! metadata lock, so apply may copy and overwrite an extent meanwhile.  The reader notices that by
 //! locating the extent again.
 
-use crate::fs::extent::{SearchResult, EXTENT_BYTES};
+use crate::fs::extent::{EXTENT_BYTES, SearchResult};
 use crate::fs::inode::Contents;
 use crate::fs::snapshot::{self, Location, Tree};
 use crate::fs::{OpError, OpResult};
 use crate::meta::{Meta, View};
-use crate::mount::read::{seek_with, SEEK_STEP};
+use crate::mount::read::{SEEK_STEP, seek_with};
 use crate::store::fs_error;
-use common::fs::{Attr, Cookie, Dirent, FsError, InodeNo, IO_MAX};
+use common::fs::{Attr, Cookie, Dirent, FsError, IO_MAX, InodeNo};
 use common::log_warn;
-use common::snapshot::{join_ino, split_ino, DataOwner, TreeQuota};
+use common::snapshot::{DataOwner, TreeQuota, join_ino, split_ino};
 use std::io;
 
 /// The metadata and the backing files that a reader uses.

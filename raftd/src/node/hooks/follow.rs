@@ -15,8 +15,8 @@
 //! Observes the state that a hook follows, as one number, and reports it once it is steady.
 
 use super::watch::INODES_MAX;
-use super::{walk, Hook};
-use crate::env::clock::{sleep_until, tick, timeout_at, Instant};
+use super::{Hook, walk};
+use crate::env::clock::{Instant, sleep_until, tick, timeout_at};
 use crate::env::task::spawn_blocking;
 use crate::node::Node;
 use common::ctl::health::CtlProblem;
@@ -26,8 +26,8 @@ use common::hook::{HookEvent, HookVars};
 use common::log_warnx;
 use std::convert::Infallible;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
 

@@ -28,7 +28,7 @@ use common::timing::lock_grace;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{oneshot, Notify};
+use tokio::sync::{Notify, oneshot};
 
 /// How often the path of the lock is resolved, on a tick at which the node wakes anyway.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

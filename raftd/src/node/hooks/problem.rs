@@ -149,7 +149,7 @@ fn lock_problem(node: &Node, hook: &Hook) -> Option<CtlProblem> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fs::lock::{LockOwner, LOCAL_IDS};
+    use crate::fs::lock::{LOCAL_IDS, LockOwner};
     use common::fs::SessionId;
     use common::lock::LockKind;
 

@@ -20,7 +20,7 @@
 //! The target of any other link into the local file system is not watched; dfsctl health says so.
 
 use super::watch::Watch;
-use crate::fs::{dirent, inode, OpError};
+use crate::fs::{OpError, dirent, inode};
 use crate::meta::View;
 use crate::mount::subtree;
 use common::conf::Mount;

@@ -15,8 +15,8 @@
 //! Has the hook process run its command for each steady state, one run at a time.
 
 use super::lock::HookLock;
-use super::{follow, Hook};
-use crate::env::clock::{sleep_until, tick, timeout_at, Instant};
+use super::{Hook, follow};
+use crate::env::clock::{Instant, sleep_until, tick, timeout_at};
 use crate::env::net::{read_ready, readiness};
 use crate::node::Node;
 use crate::util::invalid;
@@ -26,11 +26,11 @@ use common::imsg::{ImsgError, Imsgbuf, ReadStatus};
 use common::msg::PARENT_FRAME_MAX;
 use common::{log_info, log_warnx};
 use std::convert::Infallible;
-use std::future::{pending, Future};
+use std::future::{Future, pending};
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::net::UnixStream;
 use tokio::sync::watch;

@@ -21,10 +21,10 @@
 
 use super::problem::{BadLink, LinkFault};
 use super::resolve::{MountTable, Place, Resolver, Unresolved};
-use super::watch::{Watch, INODES_MAX};
-use crate::env::clock::{sleep_until, Instant};
+use super::watch::{INODES_MAX, Watch};
+use crate::env::clock::{Instant, sleep_until};
 use crate::env::task::block_in_place;
-use crate::fs::{dirent, inode, OpError, OpResult};
+use crate::fs::{OpError, OpResult, dirent, inode};
 use crate::meta::View;
 use crate::node::Node;
 use crate::util::Mutex;

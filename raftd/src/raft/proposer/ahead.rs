@@ -19,8 +19,8 @@
 //! speculation, which can begin again when no mutation is pending.
 
 use super::journal::RequestKey;
-use super::{ClientId, Done, Permit, ProposeOptions, Proposer, Speculative, NO_DEADLINE};
-use crate::env::clock::{timeout_at, Instant};
+use super::{ClientId, Done, NO_DEADLINE, Permit, ProposeOptions, Proposer, Speculative};
+use crate::env::clock::{Instant, timeout_at};
 use crate::fs::batch;
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Command, Op};

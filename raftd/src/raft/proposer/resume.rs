@@ -18,12 +18,12 @@
 //! seqs is proposed again as a *filler*, an operation that always fails with `Invalid`.  The state
 //! machine executes whichever comes first, and the filler's verdict tells which that was.
 
+use super::Proposer;
 use super::journal::{Journal, Receipt, RequestKey, SavedSession};
 use super::window::{Pending, Window};
-use super::Proposer;
+use crate::fs::Outcome;
 use crate::fs::op::Op;
 use crate::fs::session::SessionRecord;
-use crate::fs::Outcome;
 use common::fs::FsError;
 use common::log_info;
 use std::time::Duration;

@@ -15,8 +15,8 @@
 //! The task that sends the pending operations to the leader.
 
 use super::window::{Stall, Window};
-use super::{Proposer, DELAY};
-use crate::env::clock::{sleep, sleep_until, tick, timeout, Instant};
+use super::{DELAY, Proposer};
+use crate::env::clock::{Instant, sleep, sleep_until, tick, timeout};
 use crate::fs::op::Op;
 use crate::fs::payload::Payload;
 use crate::peer::link::Link;

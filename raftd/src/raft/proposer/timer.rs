@@ -15,7 +15,7 @@
 //! Lets a thread that waits for requests end the batching delay.  Most writes are followed at once
 //! by a close or an fsync, so waking the sending task only to set a timer would be wasted.
 
-use super::{Proposer, DELAY};
+use super::{DELAY, Proposer};
 use crate::env::clock::Instant;
 use std::time::Duration;
 

@@ -19,7 +19,7 @@ use crate::env::clock::Instant;
 use crate::env::tuning::Tunable;
 use crate::fs::op::{Op, Origin};
 use crate::fs::payload::Payload;
-use crate::fs::{batch, Outcome, Verdict};
+use crate::fs::{Outcome, Verdict, batch};
 use crate::peer::link::Link;
 use crate::peer::wire::Proposal;
 use common::fatalx;
@@ -351,10 +351,13 @@ fn join_group(group: &[&Pending]) -> (Op, Payload) {
     let op = match group {
         [] => Op::Nop,
         [only] => only.op.clone(),
-        [Pending {
-            op: Op::Batch { delegation, .. },
-            ..
-        }, ..] => {
+        [
+            Pending {
+                op: Op::Batch { delegation, .. },
+                ..
+            },
+            ..,
+        ] => {
             let items = group.iter().flat_map(|p| match &p.op {
                 Op::Batch { items, .. } => items.as_slice(),
                 _ => &[],

@@ -22,8 +22,8 @@
 //! once it has been pending for long.  Postponing would reorder the changes of dfsctl, which are
 //! therefore announced in batches (mount/dfsctl.rs).
 
-use super::{ReadIndex, REQUEST_TIMEOUT};
-use crate::env::clock::{sleep, timeout, Instant};
+use super::{REQUEST_TIMEOUT, ReadIndex};
+use crate::env::clock::{Instant, sleep, timeout};
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::op::Op;
 use crate::peer::wire::PeerMsg;

@@ -14,13 +14,13 @@
 
 //! The task that renews this node's read lease.
 
-use super::{grant_lease, ReadIndex, REQUEST_TIMEOUT, RETRY};
-use crate::env::clock::{sleep, tick, Instant};
+use super::{REQUEST_TIMEOUT, RETRY, ReadIndex, grant_lease};
+use crate::env::clock::{Instant, sleep, tick};
 use crate::peer::wire::{Lease, PeerMsg};
 use crate::raft::read_lease::now;
 use common::timing::{HEARTBEAT, READ_LEASE_MAX};
-use futures_util::stream::{FuturesUnordered, StreamExt};
 use futures_util::FutureExt;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::pin::pin;
 
 impl ReadIndex {

@@ -16,20 +16,20 @@
 
 use super::periods::{Excluded, Periods};
 use super::{HeldLease, LogProgress, WriteSet};
-use crate::env::clock::{sleep_until, timeout_at, Instant};
+use crate::env::clock::{Instant, sleep_until, timeout_at};
+use crate::fs::Change;
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
-use crate::fs::Change;
 use crate::meta::Meta;
 use crate::metrics::LEASE_WAITS;
-use crate::peer::wire::{LeaseLengths, LeaseScope, PeerMsg};
 use crate::peer::Peers;
+use crate::peer::wire::{LeaseLengths, LeaseScope, PeerMsg};
 use crate::raft::config::Raft;
 use crate::store::types::LeaderId;
 use crate::util::{Mutex, MutexGuard};
 use common::fs::NodeId;
-use common::timing::{with_drift, LEADER_LEASE, OVERHANG, READ_LEASE_MAX};
+use common::timing::{LEADER_LEASE, OVERHANG, READ_LEASE_MAX, with_drift};
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::collections::BTreeMap;

@@ -48,7 +48,7 @@ mod proposed;
 mod write_set;
 
 pub use granted::{Cause, GrantedLeases};
-pub use held::{now, HeldLease, Holder, LocalChange, Release, SharedLease, RENEW_AT};
+pub use held::{HeldLease, Holder, LocalChange, RENEW_AT, Release, SharedLease, now};
 pub use periods::delegated_to_others;
 pub use proposed::Proposed;
 pub use write_set::{LogProgress, WriteSet};

@@ -18,7 +18,7 @@
 //! second at least, since the same directory is likely to change again.
 
 use super::proposed::Proposed;
-use super::write_set::{fill_blocks, LogProgress, APPEND_TIME_MAX};
+use super::write_set::{APPEND_TIME_MAX, LogProgress, fill_blocks};
 use crate::env::clock::Instant;
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::op::Op;

@@ -42,7 +42,7 @@
 use crate::env::clock::Instant;
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Class, Op};
-use crate::fs::{batch, delegation, inode, member, revoked, Change};
+use crate::fs::{Change, batch, delegation, inode, member, revoked};
 use crate::meta::{Meta, MetaError, View};
 use std::time::Duration;
 

@@ -17,7 +17,7 @@
 use crate::env::clock::sleep;
 use crate::peer::wire::{Block, Blocks, Fetch, PeerMsg};
 use crate::raft::Consensus;
-use crate::repair::{request, RETRY};
+use crate::repair::{RETRY, request};
 use common::checksum::UNVERIFIED;
 use common::fs::NodeId;
 

@@ -17,7 +17,7 @@
 use super::EXTENT;
 use crate::env::random::random_u64;
 use crate::env::task::spawn_blocking;
-use crate::fs::extent::{extent_at, EXTENT_BYTES};
+use crate::fs::extent::{EXTENT_BYTES, extent_at};
 use crate::fs::file;
 use crate::meta::digest::DigestSum;
 use crate::meta::schema::REPLICATED_TAGS;

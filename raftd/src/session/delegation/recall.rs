@@ -19,10 +19,10 @@
 //! delegation is wanted (session/expiry.rs).
 
 use super::{Delegations, RECALL_TIMEOUT};
-use crate::env::clock::{sleep, Instant};
+use crate::env::clock::{Instant, sleep};
+use crate::fs::Delegation;
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
-use crate::fs::Delegation;
 use crate::metrics::RECALL;
 use crate::peer::wire::PeerMsg;
 use crate::store::fs_error;
@@ -32,8 +32,8 @@ use common::log_debug;
 use common::timing::RECALL_GAP;
 use futures_util::future::{join_all, try_join_all};
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 

@@ -16,7 +16,7 @@
 //! its final result.  mount/drain.rs serves them.
 
 use crate::util::Mutex;
-use tokio::sync::{oneshot, Notify};
+use tokio::sync::{Notify, oneshot};
 
 /// The requests that one drain serves.
 #[derive(Default)]

@@ -25,7 +25,7 @@
 //! on its way, and fused refuses the new changes of those that still run.  All state that this needs
 //! is in the log, so a new raftd simply begins again.
 
-use super::{fail_all, LockTable, Locks, TICK};
+use super::{LockTable, Locks, TICK, fail_all};
 use crate::env::clock::tick;
 use crate::env::task::spawn;
 use crate::fs::lock::{self, LOCAL_IDS};

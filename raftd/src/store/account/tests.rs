@@ -14,7 +14,7 @@
 
 //! The rule of the account, as a property of a model disk under random loads.
 
-use super::super::reserves::{budget, reserve, tests::Random, Budget, Usage};
+use super::super::reserves::{Budget, Usage, budget, reserve, tests::Random};
 use super::*;
 use crate::fs::superblock::Superblock;
 use crate::meta::MapSpace;

@@ -16,11 +16,11 @@
 
 use super::Data;
 use crate::env::file::fs::{self, File};
-use crate::env::file::{inodes, open_retrying, sync_dir, Durable, FileExt};
-use crate::store::data_path::{checksum_file, dir_of, NEW_COPY};
-use crate::util::{ignore_missing, outer_path, Mutex};
+use crate::env::file::{Durable, FileExt, inodes, open_retrying, sync_dir};
+use crate::store::data_path::{NEW_COPY, checksum_file, dir_of};
+use crate::util::{Mutex, ignore_missing, outer_path};
 use common::fatal;
-use common::fs::{InodeNo, BLOCK};
+use common::fs::{BLOCK, InodeNo};
 use std::io;
 
 impl Data {

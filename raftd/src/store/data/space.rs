@@ -15,7 +15,7 @@
 //! Measures the free space of the local disk, and keeps apply from using the reserve.
 
 use super::Data;
-use crate::env::file::{fs, fstatvfs, Disk, MetadataExt};
+use crate::env::file::{Disk, MetadataExt, fs, fstatvfs};
 use crate::env::tuning::scaled;
 use crate::store::cow;
 use crate::store::reserves::Use;

@@ -25,9 +25,9 @@
 //! If the file is missing or damaged, a nearly full disk limits the whole file system as a small disk
 //! does.
 
-use crate::env::file::fs::{remove_file, File, OpenOptions};
-use crate::env::file::{inodes, replace, Durable, FileExt};
-use crate::util::{ignore_missing, ByteReader};
+use crate::env::file::fs::{File, OpenOptions, remove_file};
+use crate::env::file::{Durable, FileExt, inodes, replace};
+use crate::util::{ByteReader, ignore_missing};
 use crc32c::crc32c;
 use std::io;
 use std::path::Path;

@@ -20,8 +20,8 @@
 
 use crate::env::file;
 use crate::env::file::fs::read;
-use serde::de::DeserializeOwned;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::io;
 use std::path::Path;
 

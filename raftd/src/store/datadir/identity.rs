@@ -37,13 +37,13 @@
 
 use super::key;
 use super::known_peers::StoreId;
-use crate::env::clock::{sleep_blocking, Instant};
-use crate::env::file::fs::{create_dir, read_dir, remove_dir_all, rename, File, OpenOptions};
+use crate::env::clock::{Instant, sleep_blocking};
+use crate::env::file::fs::{File, OpenOptions, create_dir, read_dir, remove_dir_all, rename};
 use crate::env::file::{self, Durable, Flock, FlockArg};
 use crate::env::random::random_u64;
 use crate::meta;
 use crate::store::data::Data;
-use crate::store::{at, StoreError};
+use crate::store::{StoreError, at};
 use crate::util::ignore_missing;
 use common::fs::NodeId;
 use common::log_info;

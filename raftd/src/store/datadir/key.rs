@@ -23,7 +23,7 @@
 use crate::env::file;
 use crate::env::file::fs::read;
 use ring::rand::SystemRandom;
-use ring::signature::{Ed25519KeyPair, KeyPair, UnparsedPublicKey, ED25519};
+use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use std::path::Path;
 use std::{fmt, io};
 

@@ -31,7 +31,7 @@
 //! and reports an earlier pass or none.
 
 use crate::env::file::fs::File;
-use crate::env::file::{overwrite_unsynced, FileExt};
+use crate::env::file::{FileExt, overwrite_unsynced};
 use crate::util::ByteReader;
 use common::fs::InodeNo;
 use crc32c::crc32c;

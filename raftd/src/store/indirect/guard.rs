@@ -17,17 +17,17 @@
 //! The queues, the flush thread, checkpoints and repair all take this lock.  Its methods enforce
 //! rules 3 and 4 of mod.rs.  On a file that is not marked, each is a plain system call.
 
-use super::range::{IndirectRange, SavedCopy, COPY_MAX};
-use super::{IndirectState, IndirectWrites, BYTES_MAX, GAP_MAX, LOCK_TIMEOUT};
+use super::range::{COPY_MAX, IndirectRange, SavedCopy};
+use super::{BYTES_MAX, GAP_MAX, IndirectState, IndirectWrites, LOCK_TIMEOUT};
 use crate::env::clock::Instant;
 use crate::env::file::fs::{self, File};
-use crate::env::file::{write_zeros, FileExt};
+use crate::env::file::{FileExt, write_zeros};
 use crate::util::ignore_missing;
-use common::fs::{InodeNo, BLOCK};
+use common::fs::{BLOCK, InodeNo};
 use std::io;
 use std::ops::Range;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// An overwrite of one range usually continues into the next, so this many bytes are saved at once.
 const COPY_AHEAD: u64 = 2 << 20;
@@ -92,10 +92,10 @@ impl FileGuard<'_> {
     /// The log payloads stored only in this file that overlap `within`, sorted by offset.
     fn ranges(&self, within: Range<u64>) -> Vec<Arc<IndirectRange>> {
         let mut ranges = Vec::new();
-        if self.is_marked {
-            if let Some(marked) = self.indirect.state.lock().marked.get(&self.ino) {
-                ranges.extend(marked.ranges(within));
-            }
+        if self.is_marked
+            && let Some(marked) = self.indirect.state.lock().marked.get(&self.ino)
+        {
+            ranges.extend(marked.ranges(within));
         }
         ranges.sort_by_key(|range| range.at.start);
         ranges

@@ -34,10 +34,10 @@
 
 use super::{IndirectAppend, IndirectWrites};
 use crate::env::file::fs::{self, File, OpenOptions};
-use crate::env::file::{inodes, open_retrying, read_full, read_retrying, sync_dir, Durable};
+use crate::env::file::{Durable, inodes, open_retrying, read_full, read_retrying, sync_dir};
 use crate::env::random::random_u64;
 use crate::store::types::ENTRY_MAX;
-use crate::util::{invalid, outer_path, ByteReader};
+use crate::util::{ByteReader, invalid, outer_path};
 use common::fs::InodeNo;
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, Write};

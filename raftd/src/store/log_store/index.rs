@@ -341,7 +341,7 @@ impl LogIndex {
             Kind::Truncate => self.truncate(record.index),
             Kind::Purge => self.purge(check_index(decode_replayed(record.body)?)?),
             Kind::Base | Kind::Mark | Kind::Payload | Kind::Indirect => {
-                return Err(ReplayError::Misplaced)
+                return Err(ReplayError::Misplaced);
             }
         }
         Ok(())

@@ -42,15 +42,15 @@ use super::wal::{
 };
 use crate::env::tuning::Tunable;
 use crate::fs::payload::Payload;
-use crate::util::{invalid, Mutex, MutexGuard};
+use crate::util::{Mutex, MutexGuard, invalid};
 use common::fs::NodeId;
 use index::{CachedEntry, LogIndex};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{Membership, OptionalSend};
-use serde::{de::DeserializeOwned, Serialize};
+use serde::{Serialize, de::DeserializeOwned};
 use std::io;
 use std::path::Path;
-use std::sync::{mpsc, Arc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
@@ -485,8 +485,8 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 mod tests {
     use super::index::SPARSE;
     use super::*;
-    use openraft::storage::RaftLogStorageExt;
     use openraft::RaftLogReader;
+    use openraft::storage::RaftLogStorageExt;
     use std::fs;
 
     const ENTRIES: u64 = 60_000;

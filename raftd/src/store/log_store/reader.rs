@@ -15,17 +15,17 @@
 //! openraft's log reader: serves entries from the cache, and older ones from the WAL.
 
 use super::index::DiskRead;
-use super::{cost, decode, payload, LogShared};
+use super::{LogShared, cost, decode, payload};
 use crate::env::task::{off_runtime, spawn_blocking};
 use crate::env::tuning::Tunable;
 use crate::fs::op::Command;
 use crate::fs::payload::{Location, Stored};
 use crate::store::indirect::IndirectRange;
 use crate::store::types::{Entry, EntryPayload, LeaderId, TypeConfig, Vote};
-use crate::store::wal::{payload_offset, EntryPos, Segment};
+use crate::store::wal::{EntryPos, Segment, payload_offset};
 use crate::util::invalid;
 use bytes::Bytes;
-use futures_util::{stream, Stream, TryStreamExt};
+use futures_util::{Stream, TryStreamExt, stream};
 use openraft::errors::LeaderChanged;
 use openraft::{OptionalSend, RaftLogReader};
 use std::fmt::Debug;

@@ -16,18 +16,18 @@
 //! Purged entries are included while their segment exists: a database that is older than the log
 //! may need them.
 
-use super::{decode, encode, payload, LogOptions, LogStore};
-use crate::env::file::fs::{read_dir, remove_file, File};
-use crate::env::file::{inodes, sync_dir, FileExt};
+use super::{LogOptions, LogStore, decode, encode, payload};
+use crate::env::file::fs::{File, read_dir, remove_file};
+use crate::env::file::{FileExt, inodes, sync_dir};
 use crate::store::indirect::{IndirectRange, IndirectWrites, MARK};
 use crate::store::types::{Entry, EntryPayload, LogId, Vote};
-use crate::store::wal::scan::{body_offset, scan, ScanItem};
+use crate::store::wal::scan::{ScanItem, body_offset, scan};
 use crate::store::wal::{Kind, Record, SegmentId};
 use crate::util::invalid;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{mpsc, Arc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 /// The most bytes that are queued in memory while a new log is written.

@@ -20,11 +20,11 @@
 
 use super::next;
 use crate::fs::apply;
-use crate::fs::fsck::{import_stray, Notes, Subject};
+use crate::fs::fsck::{Notes, Subject, import_stray};
 use crate::meta::digest::DigestSum;
 use crate::meta::pages::{LostKeys, Pages, WalkResult};
 use crate::meta::schema::describe;
-use crate::meta::{decode, digest_of, Meta, MetaError, DIGEST, LAST_APPLIED};
+use crate::meta::{DIGEST, LAST_APPLIED, Meta, MetaError, decode, digest_of};
 use crate::store::log_store::remains::DamagedLog;
 use crate::store::types::LogId;
 use std::path::Path;

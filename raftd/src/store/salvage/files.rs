@@ -32,8 +32,8 @@ use crate::fs::snapshot::is_copy;
 use crate::meta::MetaError;
 use crate::store::data::Data;
 use crate::store::data_path::checksum_file;
-use common::checksum::{block_checksum, UNKNOWN, UNVERIFIED};
-use common::fs::{InodeNo, BLOCK};
+use common::checksum::{UNKNOWN, UNVERIFIED, block_checksum};
+use common::fs::{BLOCK, InodeNo};
 use common::sys::file::next_data;
 use std::io;
 

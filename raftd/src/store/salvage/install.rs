@@ -31,7 +31,7 @@ use super::next;
 use crate::env::file::fs::{create_dir, read_to_string, remove_dir_all, remove_file, rename};
 use crate::env::file::{self, sync_dir};
 use crate::store::datadir::baseline::Baseline;
-use crate::store::log_store::{remains::DamagedLog, LogOptions};
+use crate::store::log_store::{LogOptions, remains::DamagedLog};
 use crate::store::position::Position;
 use crate::store::types::{EntryPayload, Vote};
 use crate::store::with_context;

@@ -50,7 +50,7 @@ use super::datadir::resync_history;
 use super::datadir::{quarantine, recover};
 use super::log_store::remains::DamagedLog;
 use super::types::{self, LogId, StoredMembership, Vote};
-use super::{at, checkpoint, StoreError, StoreOptions};
+use super::{StoreError, StoreOptions, at, checkpoint};
 use crate::env::clock::unix_time;
 use crate::env::file::inodes::{self, Unreadable};
 use crate::fs::fsck::{self, Notes, Subject};

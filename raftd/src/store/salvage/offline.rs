@@ -23,22 +23,22 @@
 //! read-only or full; a copy of it on another disk can then be exported.
 
 use super::database::Database;
-use super::install::{self, Stage, STAGED_META};
+use super::install::{self, STAGED_META, Stage};
 use super::overlay::{DataOverlay, PayloadId};
 use super::replay::{self, Step};
 use super::{
-    describe_journals, describe_log, escape_name, last_resynced_index, next, read_log, Salvage,
+    Salvage, describe_journals, describe_log, escape_name, last_resynced_index, next, read_log,
 };
 use crate::env::file::fs::File;
-use crate::env::file::{inodes, Disk, Flock};
+use crate::env::file::{Disk, Flock, inodes};
 use crate::fs::fsck::{self, Notes, Subject};
-use crate::fs::{dirent, Change, DataOp};
-use crate::meta::{migrate, Meta, MAP_SIZE};
+use crate::fs::{Change, DataOp, dirent};
+use crate::meta::{MAP_SIZE, Meta, migrate};
+use crate::store::StoreError;
 use crate::store::checksum::ChecksumTable;
 use crate::store::data::Data;
 use crate::store::datadir::identity::{self, FIRST_COMPLETE_FORMAT, IDENTITY, LOCK};
 use crate::store::log_store::remains::DamagedLog;
-use crate::store::StoreError;
 use common::fs::{InodeNo, NodeId};
 use common::log::reason;
 use std::collections::HashSet;

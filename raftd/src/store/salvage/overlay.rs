@@ -19,15 +19,15 @@
 //! are read from a backing file, so it does not matter how far the node had applied the log.
 
 use crate::env::file::is_unreadable;
-use crate::fs::file;
 use crate::fs::DataOp;
+use crate::fs::file;
 use crate::meta::MetaResult;
 use crate::store::checksum::ChecksumTable;
 use crate::store::log_store::remains::DamagedLog;
 use crate::store::types::EntryPayload;
 use bytes::Bytes;
-use common::checksum::{verify_blocks, BAD, UNKNOWN, UNVERIFIED};
-use common::fs::{InodeNo, BLOCK};
+use common::checksum::{BAD, UNKNOWN, UNVERIFIED, verify_blocks};
+use common::fs::{BLOCK, InodeNo};
 use std::cell::RefCell;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

@@ -15,11 +15,11 @@
 //! Applies the entries that a salvage keeps, and lists those that it cannot apply.
 
 use super::database::Database;
-use super::{next, snapshots, Salvage};
+use super::{Salvage, next, snapshots};
 use crate::fs::fsck::Subject;
 use crate::fs::op::Op;
 use crate::fs::payload::Payload;
-use crate::fs::{apply, batch, footprint, inode, DataOp, Effects};
+use crate::fs::{DataOp, Effects, apply, batch, footprint, inode};
 use crate::meta::{Meta, MetaResult};
 use crate::store::log_store::remains::DamagedLog;
 use crate::store::types::{EntryPayload, LogId};

@@ -17,15 +17,15 @@
 
 mod roll;
 
-use super::record::{pad, put, put_header, record_len, Mark, SegmentId, WalPos, WalState, MARK};
+use super::record::{MARK, Mark, SegmentId, WalPos, WalState, pad, put, put_header, record_len};
 use super::recovery::{LiveSegment, RecoveredWal};
 use super::segment::{Segment, SegmentPool};
 use super::{
-    add, FlushCallback, Kind, Record, WalIndex, WalOptions, WalShared, WrittenEntry, GROUP_MAX,
+    FlushCallback, GROUP_MAX, Kind, Record, WalIndex, WalOptions, WalShared, WrittenEntry, add,
 };
-use crate::env::clock::{sleep_blocking, Instant};
+use crate::env::clock::{Instant, sleep_blocking};
 use crate::env::file::pwritev;
-use crate::env::file::{fs::File, Durable};
+use crate::env::file::{Durable, fs::File};
 use crate::env::random::random_u64;
 use crate::metrics::LOG_FLUSH;
 use crate::store::indirect::{IndirectAppend, IndirectRange, IndirectRanges};
@@ -35,8 +35,8 @@ use common::{log_info, log_warn, log_warnx};
 use nix::errno::Errno;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, IoSlice};
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Bytes kept free at the end of a segment, for purges and votes while there is no next segment.

@@ -14,7 +14,7 @@
 
 //! Reads and verifies the records of a segment.
 
-use super::record::{Base, Kind, Mark, RecordHeader, HEADER_LEN, MAGIC, SEGMENT_HEADER};
+use super::record::{Base, HEADER_LEN, Kind, MAGIC, Mark, RecordHeader, SEGMENT_HEADER};
 use super::segment::Segment;
 use crate::util::invalid;
 use std::io;

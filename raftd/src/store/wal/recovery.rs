@@ -32,11 +32,11 @@
 
 use super::reader::SegmentCursor;
 use super::record::{
-    cut, put, Base, Kind, Mark, RecordHeader, SegmentId, WalPos, WalState, ENTRY_MAX, MARK,
-    SEGMENT_HEADER,
+    Base, ENTRY_MAX, Kind, MARK, Mark, RecordHeader, SEGMENT_HEADER, SegmentId, WalPos, WalState,
+    cut, put,
 };
 use super::segment::{Segment, SegmentFile, SegmentPool, Spare};
-use super::{ReplayError, ReplayedPayload, ReplayedRecord, WalError, WalIndex, GROUP_MAX};
+use super::{GROUP_MAX, ReplayError, ReplayedPayload, ReplayedRecord, WalError, WalIndex};
 use crate::env::file::{Durable, FileExt};
 use crate::env::random::random_u64;
 use crate::store::indirect::{IndirectRange, IndirectRanges, IndirectWrites};
@@ -183,10 +183,10 @@ impl Recovery<'_> {
             return Err(bit_rot(*id, 0));
         }
         let (obsolete, free): (Vec<_>, Vec<_>) = blank.iter().partition(|s| s.id() <= newest);
-        if let Some(next) = free.first() {
-            if marked_beyond(next, SEGMENT_HEADER)? {
-                return Err(bit_rot(next.id(), SEGMENT_HEADER));
-            }
+        if let Some(next) = free.first()
+            && marked_beyond(next, SEGMENT_HEADER)?
+        {
+            return Err(bit_rot(next.id(), SEGMENT_HEADER));
         }
         self.free.extend(free.iter().map(|segment| segment.id()));
         self.obsolete

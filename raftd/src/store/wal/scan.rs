@@ -19,11 +19,11 @@
 //! is known by kind and index.  Invalid bytes that no mark and no later segment declares durable
 //! are a torn tail, not damage, unless the file is too short or unreadable there.
 
-use super::record::{Base, Kind, Mark, RecordHeader, SegmentId, HEADER_LEN, SEGMENT_HEADER};
-use super::segment::{decode_header, NEW};
-use crate::env::file::fs::{read_dir, remove_file, File};
+use super::record::{Base, HEADER_LEN, Kind, Mark, RecordHeader, SEGMENT_HEADER, SegmentId};
+use super::segment::{NEW, decode_header};
+use crate::env::file::fs::{File, read_dir, remove_file};
 use crate::env::file::{is_unreadable, read_full};
-use crate::util::{ignore_missing, ByteReader};
+use crate::util::{ByteReader, ignore_missing};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
@@ -270,12 +270,12 @@ fn record_header(bytes: &[u8], at: usize, salt: u64, chain: Option<u32>) -> Opti
 /// Turns a short leading gap into a damaged base.  Salvage must assume that a gap held entries, but
 /// every segment begins with a base, and this gap has no space for an entry besides.
 fn identify_base(items: &mut [(usize, ScanItem<'_>)]) {
-    if let [(START, first @ ScanItem::Gap), (next, _), ..] = items {
-        if *next < START + BASE_AND_ENTRY {
-            let kind = Kind::Base;
-            let index = 0;
-            *first = ScanItem::Damaged { kind, index };
-        }
+    if let [(START, first @ ScanItem::Gap), (next, _), ..] = items
+        && *next < START + BASE_AND_ENTRY
+    {
+        let kind = Kind::Base;
+        let index = 0;
+        *first = ScanItem::Damaged { kind, index };
     }
 }
 

@@ -19,16 +19,16 @@
 //! recently are open, because a long log has more segments than a process may have descriptors.
 //! The last spare is kept for recovery, which copies the log's tail.
 
-use super::record::{SegmentId, SEGMENT_HEADER};
 use super::WalShared;
+use super::record::{SEGMENT_HEADER, SegmentId};
 use crate::env::clock::Instant;
 use crate::env::file::fs::{self, File, OpenOptions};
-use crate::env::file::{self, open_retrying, sync_dir, Disk, Durable, FileExt, MetadataExt};
+use crate::env::file::{self, Disk, Durable, FileExt, MetadataExt, open_retrying, sync_dir};
 use crate::env::random::random_u64;
 use crate::store::account::Account;
 use crate::store::cow::{self, lacks_nocow};
 use crate::store::reserves::Use;
-use crate::util::{ignore_missing, ByteReader, Condvar, Mutex};
+use crate::util::{ByteReader, Condvar, Mutex, ignore_missing};
 use common::sys::file::preallocate;
 use common::{log_info, log_warn};
 use nix::errno::Errno;
@@ -126,10 +126,10 @@ impl fmt::Display for Segment {
 
 impl Drop for Segment {
     fn drop(&mut self) {
-        if self.retired.load(Ordering::Acquire) {
-            if let Some(pool) = self.pool.upgrade() {
-                pool.release(self.id);
-            }
+        if self.retired.load(Ordering::Acquire)
+            && let Some(pool) = self.pool.upgrade()
+        {
+            pool.release(self.id);
         }
     }
 }

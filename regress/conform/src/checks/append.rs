@@ -15,10 +15,10 @@
 //! Appends from several nodes are all there, whole and in each writer's order.
 
 use super::Check;
-use crate::fault::{expect, During, Fault, Result};
+use crate::fault::{During, Fault, Result, expect};
 use crate::files;
 use crate::node::is_openbsd;
-use crate::run::{in_parallel, Run, Trial};
+use crate::run::{Run, Trial, in_parallel};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use std::os::unix::fs::FileExt;

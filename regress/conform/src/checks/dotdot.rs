@@ -16,11 +16,11 @@
 //! good if fused answers such a lookup wrongly, so a failure there usually is a hang.
 
 use super::Check;
-use crate::fault::{expect, During, Fault, Result};
+use crate::fault::{During, Fault, Result, expect};
 use crate::files::{self, identity, open_dir, open_dir_at};
 use crate::hook;
-use crate::run::{in_parallel, meanwhile, Run};
-use nix::sys::stat::{mkdirat, Mode};
+use crate::run::{Run, in_parallel, meanwhile};
+use nix::sys::stat::{Mode, mkdirat};
 use std::fs::File;
 use std::path::Path;
 use std::time::Duration;

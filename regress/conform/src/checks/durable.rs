@@ -14,10 +14,10 @@
 
 //! The table under GUARANTEES in dfs(7): what survives a crash of the node that made the change.
 
-use super::table::{Row, ROWS};
 use super::Check;
+use super::table::{ROWS, Row};
 use crate::fault::Result;
-use crate::run::{in_parallel, Run};
+use crate::run::{Run, in_parallel};
 use crate::{files, hook};
 
 pub fn checks() -> Vec<Check> {

@@ -15,9 +15,9 @@
 //! Mutual exclusion between nodes: by creating a name, and by a lock.
 
 use super::Check;
-use crate::fault::{expect, expect_error, During, Result};
+use crate::fault::{During, Result, expect, expect_error};
 use crate::files;
-use crate::run::{in_parallel, Run, Trial};
+use crate::run::{Run, Trial, in_parallel};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg, OFlag};
 use std::path::Path;

@@ -15,16 +15,16 @@
 //! Groups work as on FFS: supplementary groups count, and new files can get the directory's group.
 
 use super::Check;
-use crate::fault::{expect, During, Fault, Result};
+use crate::fault::{During, Fault, Result, expect};
 use crate::files::{self, lstat};
 use crate::run::{Run, Trial};
 use nix::errno::Errno;
 use nix::fcntl::AT_FDCWD;
-use nix::sys::stat::{utimensat, UtimensatFlags};
+use nix::sys::stat::{UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
-use nix::unistd::{setgid, setgroups, setuid, Gid, Uid};
+use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
 use std::fs::{self, Permissions};
-use std::os::unix::fs::{chown, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 use std::process::{Command, ExitCode};
 

@@ -18,7 +18,7 @@ use super::{Check, Load};
 use crate::fault::{Fault, Result};
 use crate::files;
 use crate::node::Node;
-use crate::run::{meanwhile, Run};
+use crate::run::{Run, meanwhile};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

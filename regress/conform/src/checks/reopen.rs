@@ -16,7 +16,7 @@
 //! reaches the current file, and what it writes is not lost.
 
 use super::{Check, Load};
-use crate::fault::{expect_error, Result};
+use crate::fault::{Result, expect_error};
 use crate::files::{self, expect_data};
 use crate::run::{Run, Trial};
 use nix::errno::Errno;

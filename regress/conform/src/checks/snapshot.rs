@@ -18,7 +18,7 @@
 use super::Check;
 use crate::fault::{During, Result};
 use crate::node::Node;
-use crate::run::{meanwhile, Run};
+use crate::run::{Run, meanwhile};
 use crate::{files, hook};
 use common::sys::mapping::Mapping;
 use nix::fcntl::OFlag;

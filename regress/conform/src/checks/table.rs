@@ -15,7 +15,7 @@
 //! The table under GUARANTEES in dfs(7): when each call is visible on other nodes.
 
 use super::Check;
-use crate::fault::{expect, expect_error, During, Fault, Result};
+use crate::fault::{During, Fault, Result, expect, expect_error};
 use crate::files::{self, expect_data, lstat};
 use crate::node::is_openbsd;
 use crate::run::Run;

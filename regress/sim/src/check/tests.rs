@@ -14,12 +14,12 @@
 
 //! Histories that the checkers must reject, each beside a similar one that they must accept.
 
-use super::directory::{DirOp, Name, Outcome, Tree, TOP};
+use super::Moment;
+use super::directory::{DirOp, Name, Outcome, TOP, Tree};
 use super::file::{File, FileOp, Run};
 use super::guarded::{self, Change, View};
-use super::linearize::{check, Event};
+use super::linearize::{Event, check};
 use super::lock::{self, Grant};
-use super::Moment;
 use common::fs::FsError;
 use common::lock::LockKind::{Exclusive, Shared};
 use std::time::Duration;

@@ -16,7 +16,7 @@
 
 use super::{Error, Result};
 use crate::host::Host;
-use common::ctl::{CtlRep, CtlReq, CTL_FRAME_MAX};
+use common::ctl::{CTL_FRAME_MAX, CtlRep, CtlReq};
 use common::imsg::{Imsgbuf, ReadStatus};
 use std::os::fd::OwnedFd;
 use std::time::Duration;

@@ -27,7 +27,7 @@ use common::ctl::{CtlRep, CtlReq};
 use common::fs::InodeNo;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::thread::{park_timeout, JoinHandle};
+use std::thread::{JoinHandle, park_timeout};
 use std::time::Duration;
 
 /// The pause between renewals, and the limit for each reply.

@@ -31,13 +31,13 @@ use common::ctl::{CtlRep, CtlReq};
 use common::fs::{Attr, FsError, InodeNo, ReqId};
 use common::imsg::{ImsgReader, Imsgbuf, ReadStatus};
 use common::msg::{
-    CacheGrant, ChannelKind, FsOp, FsRep, FusedToRaftd, MountKey, RaftdToFused, FUSED_FRAME_MAX,
+    CacheGrant, ChannelKind, FUSED_FRAME_MAX, FsOp, FsRep, FusedToRaftd, MountKey, RaftdToFused,
 };
-use common::sys::poll::{poll, PollFd, PollFlags};
+use common::sys::poll::{PollFd, PollFlags, poll};
 use common::sys::socket::socketpair;
 use control::Control;
 use kernel_cache::KernelCache;
-use protocol::{boottime, Protocol};
+use protocol::{Protocol, boottime};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};

@@ -28,7 +28,7 @@ use common::msg::{CacheGrant, ChannelKind, Claim, FsOp, FsRep, FusedToRaftd, Raf
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::os::fd::OwnedFd;
-use std::sync::mpsc::{sync_channel, SyncSender};
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 

@@ -16,9 +16,9 @@
 
 mod parent;
 
-use crate::kernel::{clock, disk, net, process, HARNESS};
+use crate::kernel::{HARNESS, clock, disk, net, process};
 use crate::random;
-use common::conf::{Conf, MountId, DEFAULTS};
+use common::conf::{Conf, DEFAULTS, MountId};
 use common::fs::NodeId;
 use common::msg::MountKey;
 use parent::Parent;

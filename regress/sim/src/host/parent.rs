@@ -16,16 +16,16 @@
 
 use super::{Fatal, Host, State};
 use crate::kernel::process::{self, Death};
-use crate::kernel::{self, disk, Pid, HARNESS};
+use crate::kernel::{self, HARNESS, Pid, disk};
 use crate::{digests, random, report};
 use common::conf::{Conf, MountId, Secret};
 use common::ctl::CtlResult;
 use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
-use common::msg::{ChannelKind, MountKey, ParentToRaftd, RaftdToParent, PARENT_FRAME_MAX};
+use common::msg::{ChannelKind, MountKey, PARENT_FRAME_MAX, ParentToRaftd, RaftdToParent};
 use common::sys::shared;
 use common::sys::socket::socketpair;
 use raftd::node::daemon;
-use raftd::node::parent::{startup, ParentChannel};
+use raftd::node::parent::{ParentChannel, startup};
 use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -284,7 +284,7 @@ fn supervise(host: &Host, id: u64) -> Option<()> {
         match death {
             // The exit status is not available here.
             Death::Exited(line) if parent.was_ready && line.contains(": disk full: No space") => {
-                return Some(FAILURE_PAUSE)
+                return Some(FAILURE_PAUSE);
             }
             Death::Exited(line) if line.starts_with("fatal in") => {
                 state.fatals.push(Fatal {

@@ -14,7 +14,7 @@
 
 //! The clocks of a host, which differ from true time by an offset, a drift and its suspends.
 
-use super::{now, with, Kernel};
+use super::{Kernel, now, with};
 use crate::random;
 use std::time::Duration;
 

@@ -15,12 +15,12 @@
 //! The disk of a host.  A real directory on tmpfs plays the page cache, so reads and memory maps
 //! need no help.  Changes are also recorded in an `image`, from which a power loss rebuilds it.
 
-use super::image::{Change, Contents, Ino, Name, Namespace, Operation, BLOCK};
+use super::image::{BLOCK, Change, Contents, Ino, Name, Namespace, Operation};
 use super::process::{Object, OpenFile};
 use super::sched::{self, Channel};
 pub use super::space::CAPACITY;
 use super::space::{Allocator, Blocks};
-use super::{stamp, with, Kernel, HARNESS};
+use super::{HARNESS, Kernel, stamp, with};
 use crate::intercept::{FileCall, Outcome, Real, Space, Timeout};
 use crate::{random, report};
 use common::sys::file::preallocate;

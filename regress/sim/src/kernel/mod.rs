@@ -39,7 +39,7 @@ pub mod sched;
 mod socket;
 mod space;
 
-use crate::intercept::{self, direct, Call, Outcome, Real, ThreadId};
+use crate::intercept::{self, Call, Outcome, Real, ThreadId, direct};
 use crate::random;
 use crate::time::advance_to;
 use std::sync::{LazyLock, Mutex};

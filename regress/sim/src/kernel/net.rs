@@ -16,7 +16,7 @@
 //! is cut they are retransmitted with exponential backoff, so they may arrive long after it heals.
 
 use super::sched::Event;
-use super::{now, with, Kernel, SocketId, HOSTS};
+use super::{HOSTS, Kernel, SocketId, now, with};
 use crate::random;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::Ipv4Addr;
@@ -126,11 +126,12 @@ impl Kernel {
     }
 
     pub(super) fn enqueue(&mut self, id: SocketId, mut segment: Segment) {
-        if let Segment::Data(bytes, _) = &mut segment {
-            if bytes.len() > 1 && random::chance(SPLIT) {
-                let head = bytes.drain(..=random::index(bytes.len() - 1)).collect();
-                self.enqueue(id, Segment::Data(head, None));
-            }
+        if let Segment::Data(bytes, _) = &mut segment
+            && bytes.len() > 1
+            && random::chance(SPLIT)
+        {
+            let head = bytes.drain(..=random::index(bytes.len() - 1)).collect();
+            self.enqueue(id, Segment::Data(head, None));
         }
         let from = self.sockets[id].host;
         let to = self.route(id).to;

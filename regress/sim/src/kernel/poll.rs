@@ -15,7 +15,7 @@
 //! poll(2), and epoll(7) as tokio uses it: edge-triggered, and for all events.
 
 use super::sched::{self, Channel};
-use super::{with, Kernel, SocketId};
+use super::{Kernel, SocketId, with};
 use crate::intercept::Timeout;
 use std::os::fd::RawFd;
 

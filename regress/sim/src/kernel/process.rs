@@ -16,9 +16,9 @@
 //! its threads stay blocked for good, so no destructor runs.
 
 use super::image::Ino;
-use super::{now, sched, with, Kernel, Pid, SocketId, HARNESS};
+use super::{HARNESS, Kernel, Pid, SocketId, now, sched, with};
 use crate::coverage;
-use crate::intercept::{self, Timeout, FIRST_VIRTUAL};
+use crate::intercept::{self, FIRST_VIRTUAL, Timeout};
 use std::collections::BTreeMap;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::time::Duration;

@@ -15,7 +15,7 @@
 //! The scheduler.  One thread runs at a time, until it blocks or is preempted in a call; the seed
 //! chooses the next.  When no thread can run, time jumps to the next timer.
 
-use super::{advance_to, now, with, Kernel, Pid, SocketId, HARNESS};
+use super::{HARNESS, Kernel, Pid, SocketId, advance_to, now, with};
 use crate::intercept::{Baton, Outcome, ThreadId, Timeout};
 use crate::random;
 use std::collections::BTreeMap;

@@ -19,7 +19,7 @@ use super::net::{self, Route, Segment, State};
 use super::poll::{self, Watch};
 use super::process::Object;
 use super::sched::{self, Channel};
-use super::{with, Kernel, SocketId, HARNESS};
+use super::{HARNESS, Kernel, SocketId, with};
 use crate::intercept::{Outcome, SocketCall, Timeout};
 use std::collections::VecDeque;
 use std::io::{IoSlice, IoSliceMut};
@@ -294,7 +294,7 @@ pub fn dispatch(call: SocketCall<'_, '_>) -> Outcome {
     let create = |state, is_nonblocking| with(|k| k.create(state, is_nonblocking));
     match call {
         SocketCall::Create { is_nonblocking } => {
-            return Ok(create(State::Idle, is_nonblocking) as usize)
+            return Ok(create(State::Idle, is_nonblocking) as usize);
         }
         SocketCall::CreateEpoll => return Ok(create(State::Idle, true) as usize),
         SocketCall::CreateEvent => return Ok(create(State::Event, true) as usize),
@@ -308,7 +308,7 @@ pub fn dispatch(call: SocketCall<'_, '_>) -> Outcome {
         SocketCall::SetNonblocking(fd, on) => with(|k| k.socket(fd).is_nonblocking = on),
         SocketCall::SetZeroLinger(fd) => with(|k| k.socket(fd).resets_on_close = true),
         SocketCall::TakeError(fd) => {
-            return Ok(with(|k| std::mem::take(&mut k.socket(fd).error)) as usize)
+            return Ok(with(|k| std::mem::take(&mut k.socket(fd).error)) as usize);
         }
         SocketCall::Bind(fd, addr) => {
             _ = with(|k| k.net.listeners.insert(addr.into(), k.socket_of(fd)))

@@ -14,7 +14,7 @@
 
 //! The blocks and inodes that are in use on one disk.  Holes and directories take no blocks.
 
-use super::image::{Ino, BLOCK};
+use super::image::{BLOCK, Ino};
 use crate::intercept::{Outcome, Space};
 use crate::report;
 use std::collections::{BTreeMap, BTreeSet};

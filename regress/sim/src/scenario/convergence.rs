@@ -14,7 +14,7 @@
 
 //! Checks that the cluster returns to full health by itself once the faults are healed.
 
-use super::cluster::{Cluster, CONVERGENCE_BOUND};
+use super::cluster::{CONVERGENCE_BOUND, Cluster};
 use super::membership::role_in_effect;
 use super::node::{Attempt, Node, Phase, State};
 use crate::host::Fatal;

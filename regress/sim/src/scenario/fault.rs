@@ -15,7 +15,7 @@
 //! The kinds of fault.  Faults may overlap, so the state of each link and disk is derived
 //! from the list of all active ones.
 
-use super::{ms, HOSTS_MAX};
+use super::{HOSTS_MAX, ms};
 use crate::kernel::disk::{self, Area, Io};
 use crate::kernel::net::{self, Link};
 use crate::kernel::now;

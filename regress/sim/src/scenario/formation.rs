@@ -15,11 +15,11 @@
 //! Draws the layout of a cluster, and forms it as dfs-guide(7) describes.
 
 use super::cluster::{Cluster, NAME};
-use super::fault::{between, Fault, FaultId, Outage};
+use super::fault::{Fault, FaultId, Outage, between};
 use super::node::Node;
 use crate::random::{chance, millis, pick, range, shuffle};
 use crate::report::count;
-use common::conf::{Peer, DEFAULTS};
+use common::conf::{DEFAULTS, Peer};
 use common::ctl::MemberRole::{self, Learner, Voter, Witness};
 use common::ctl::{CtlPeer, CtlReq, PeerState};
 use common::fs::NodeId;

@@ -18,7 +18,7 @@
 //! to each other, and that has more than half of the votes whichever membership changes have taken
 //! effect.  Each of its data nodes must read and commit within `BOUND`, except as `exemption` says.
 
-use super::cluster::{Cluster, CONVERGENCE_BOUND};
+use super::cluster::{CONVERGENCE_BOUND, Cluster};
 use super::node::Node;
 use super::secs;
 use crate::kernel::now;

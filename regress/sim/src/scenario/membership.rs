@@ -16,7 +16,7 @@
 //! repeated until it succeeds, as an administrator would.
 
 use super::cluster::{Cluster, NAME};
-use super::fault::{around, Fault, Outage};
+use super::fault::{Fault, Outage, around};
 use super::node::{Attempt, Node, Phase};
 use super::{choose, ms, secs};
 use crate::digests;

@@ -44,7 +44,7 @@ use crate::random::{below, chance, millis};
 use crate::report::count;
 use crate::tuning::has_small_disks;
 use cluster::Cluster;
-use fault::{one_way, Fault};
+use fault::{Fault, one_way};
 use formation::Layout;
 use operator::Operator;
 use std::time::Duration;

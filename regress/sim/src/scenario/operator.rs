@@ -17,15 +17,15 @@
 
 use super::cluster::Cluster;
 use super::node::{Attempt, Node, Phase};
-use super::{choose, space, subset, HOSTS_MAX};
+use super::{HOSTS_MAX, choose, space, subset};
 use crate::random::{chance, millis, pick, range};
 use crate::tuning::has_small_disks;
 use common::conf::VOTERS_MAX;
 use common::ctl::MemberRole::{self, Learner, Voter, Witness};
 use common::ctl::{CtlAttach, CtlReq};
-use std::sync::mpsc::{channel, RecvTimeoutError, Sender};
 use std::sync::Arc;
-use std::thread::{scope, sleep, spawn, JoinHandle};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::thread::{JoinHandle, scope, sleep, spawn};
 
 /// A command that leaves the members as they are.  It may fail.
 type Command = fn(&Cluster, &Node) -> Attempt;

@@ -16,9 +16,9 @@
 //! rarely produce.  Each fault has its own length, so those of several steps overlap.
 
 use super::cluster::Cluster;
-use super::fault::{around, between, one_way, Fault, FaultId, Links, Outage, LINK_LATENCY_MAX};
+use super::fault::{Fault, FaultId, LINK_LATENCY_MAX, Links, Outage, around, between, one_way};
 use super::{choose, ms, secs, subset};
-use crate::kernel::disk::{wait_for_sync, Area, FileSet, Io};
+use crate::kernel::disk::{Area, FileSet, Io, wait_for_sync};
 use crate::kernel::now;
 use crate::random::{below, chance, millis, pick, range, shuffle};
 use crate::report::{add, count};

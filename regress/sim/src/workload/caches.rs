@@ -17,12 +17,12 @@
 //! As check/cache.rs requires, no value returns: a file moves only from the first directory to the
 //! second, and each chmod sets a new mode.
 
-use super::caller::{attr_of, Caller};
+use super::caller::{Caller, attr_of};
 use super::history::now;
-use super::names::{create, Area, MODE};
-use super::{retry, Workload, HEALTHY_LIMIT};
-use crate::check::cache::Register;
+use super::names::{Area, MODE, create};
+use super::{HEALTHY_LIMIT, Workload, retry};
 use crate::check::Moment;
+use crate::check::cache::Register;
 use crate::client::kernel_cache::{Key, PERMISSIONS};
 use crate::client::{Client, Error, Result};
 use crate::host::Host;

@@ -15,10 +15,10 @@
 //! A program that uses one client.  It collects its operations for the history, and fails the seed
 //! on an error that nothing explains.
 
-use super::history::{now, History};
 use super::Workload;
-use crate::check::linearize::Event;
+use super::history::{History, now};
 use crate::check::Moment;
+use crate::check::linearize::Event;
 use crate::client::{Client, Error, Reply, Result};
 use crate::coverage::has_lost_changes;
 use crate::kernel;
@@ -28,8 +28,8 @@ use common::fs::{Attr, FsError, InodeNo, SetAttr, SetTime};
 use common::msg::{FsOp, FsRep};
 use std::cell::Cell;
 use std::fmt::Debug;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 

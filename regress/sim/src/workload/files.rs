@@ -14,18 +14,18 @@
 
 //! Operations on open files.  Each inode has its own history, which continues after it is unlinked.
 
-use super::caller::{attr_of, setattr, Caller};
-use super::history::now;
 use super::DFSCTL_TIMEOUT;
-use crate::check::file::{File, FileOp, Run};
+use super::caller::{Caller, attr_of, setattr};
+use super::history::now;
 use crate::check::Moment;
+use crate::check::file::{File, FileOp, Run};
 use crate::client::{Client, Error, Result};
 use crate::host::WRITE_MAX;
 use crate::random::{below, chance, pick, range};
 use crate::report::count;
 use crate::{coverage, ctl};
 use common::ctl::{CtlRep, CtlReq};
-use common::fs::{Attr, FsError, InodeNo, KillPriv, BLOCK, INLINE_MAX, IO_MAX};
+use common::fs::{Attr, BLOCK, FsError, INLINE_MAX, IO_MAX, InodeNo, KillPriv};
 use common::msg::{ChannelKind, FsOp, FsRep, LookedUp};
 use common::timing::READ_LEASE_MAX;
 use std::cell::Cell;

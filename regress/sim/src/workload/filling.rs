@@ -23,10 +23,10 @@
 //! | succeeds after a silence of the node | took effect before the fsync returned |
 //! | fails | is indeterminate; but a loss needs a restart or an unresponsive node |
 
-use super::caller::{attr_of, setattr, Caller};
+use super::caller::{Caller, attr_of, setattr};
 use super::files::Handle;
 use super::history::now;
-use super::names::{mkdir, Area};
+use super::names::{Area, mkdir};
 use crate::check::directory::{DirOp, Name, RenameMode, TOP};
 use crate::check::file::FileOp;
 use crate::client::{Error, Result};
@@ -34,8 +34,8 @@ use crate::random::{below, chance, millis, range};
 use crate::report::count;
 use common::fs::{FsError, InodeNo};
 use common::msg::FsOp;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -91,8 +91,7 @@ impl Caller<'_> {
             .map(drop);
         trace!(
             "{}: {}: fsync: {synced:?}",
-            self.client.name,
-            filling.dir.path
+            self.client.name, filling.dir.path
         );
         let was_silent = self.client.longest_silence(start.time) >= REVOCATION_MIN;
         if synced == Err(Error::Fs(FsError::Io)) {

@@ -21,16 +21,16 @@
 //! | `/table` | an offset whose byte is set | writes |
 //! | `/guarded` | a name in it | creations, renames, removals |
 
-use super::caller::{attr_of, walk, Caller};
+use super::caller::{Caller, attr_of, walk};
 use super::files::write;
 use super::history::now;
-use super::names::{create, Area};
+use super::names::{Area, create};
 use crate::check::file::Run;
 use crate::check::guarded::{self, Change, Mark, View};
 use crate::client::{Error, Pending, Reply, Result, Tenure};
 use crate::random::{below, chance, pick};
 use crate::report::count;
-use common::fs::{Cookie, FsError, InodeNo, IO_MAX};
+use common::fs::{Cookie, FsError, IO_MAX, InodeNo};
 use common::msg::{ChannelKind, FsOp, FsRep};
 use std::collections::BTreeSet;
 use std::sync::MutexGuard;

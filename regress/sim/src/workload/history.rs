@@ -14,10 +14,10 @@
 
 //! The recorded operations, by object.  Linearizability is checked for each object on its own.
 
+use crate::check::Moment;
 use crate::check::directory::Tree;
 use crate::check::file::File;
 use crate::check::linearize::{self, Event, Model};
-use crate::check::Moment;
 use crate::kernel;
 use std::collections::BTreeMap;
 use std::mem::take;

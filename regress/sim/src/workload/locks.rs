@@ -18,7 +18,7 @@
 //! Fencing does not depend on the lease: if an exclusive holder's append succeeds, no other write
 //! may have reached the file since the grant.  The lock also guards other files (guarded.rs).
 
-use super::caller::{attr_of, Caller};
+use super::caller::{Caller, attr_of};
 use super::files::write;
 use super::guarded::Holder;
 use super::history::now;

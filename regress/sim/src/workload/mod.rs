@@ -77,7 +77,7 @@ use space::SpaceFiles;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
-use std::thread::{sleep, JoinHandle};
+use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
 const DFSCTL_TIMEOUT: Duration = Duration::from_secs(40);

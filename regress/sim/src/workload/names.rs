@@ -14,11 +14,11 @@
 
 //! Operations on names, and the workload that makes them collide in one small tree.
 
-use super::caller::{attr_of, walk, Caller};
+use super::caller::{Caller, attr_of, walk};
 use super::files::Handle;
 use super::history::now;
-use crate::check::directory::{DirOp, Name, Outcome, RenameMode, TOP};
 use crate::check::Moment;
+use crate::check::directory::{DirOp, Name, Outcome, RenameMode, TOP};
 use crate::client::{Error, Result};
 use crate::random::{below, chance, pick};
 use crate::report::count;

@@ -14,12 +14,12 @@
 
 //! Empties the file system at the end of a run, and writes to it again.
 
-use super::caller::{attr_of, walk, Caller};
+use super::Workload;
+use super::caller::{Caller, attr_of, walk};
 use super::files::Handle;
 use super::history::now;
 use super::names::create;
 use super::space::LARGE_MIN;
-use super::Workload;
 use crate::client::{self, Error};
 use crate::host::Host;
 use crate::random::chance;

@@ -15,16 +15,16 @@
 //! Restores files as dfsctl does, by adopting their data from a snapshot, and then changes them.
 //! The files are in the root directory, whose names no checker follows.
 
-use super::caller::{attr_of, Caller};
-use super::files::{object, Handle};
+use super::caller::{Caller, attr_of};
+use super::files::{Handle, object};
 use super::history::now;
 use crate::check::file::{File, FileOp};
 use crate::client::{Error, Result};
 use crate::random::{chance, pick};
 use crate::report::count;
-use common::fs::{FsError, InodeNo, BLOCK};
+use common::fs::{BLOCK, FsError, InodeNo};
 use common::msg::{FsOp, FsRep};
-use common::snapshot::{split_ino, BackupOp, DataOwner, OpenSnapshot};
+use common::snapshot::{BackupOp, DataOwner, OpenSnapshot, split_ino};
 
 impl Caller<'_> {
     /// Restores a file from one of these snapshots, or one that it empties under its own.

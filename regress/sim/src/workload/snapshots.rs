@@ -20,11 +20,11 @@
 use super::caller::Caller;
 use super::files::object;
 use super::history::now;
-use super::{locks, Workload, DFSCTL_TIMEOUT};
+use super::{DFSCTL_TIMEOUT, Workload, locks};
+use crate::check::Moment;
 use crate::check::directory::{DirOp, Outcome, TOP};
 use crate::check::file::{File, FileOp};
 use crate::check::linearize::Event;
-use crate::check::Moment;
 use crate::client::{Error, Result};
 use crate::ctl;
 use crate::host::Host;
@@ -34,7 +34,7 @@ use common::ctl::snapshot::SnapshotState;
 use common::ctl::{CtlRep, CtlReq, CtlResult};
 use common::fs::{Attr, InodeNo};
 use common::msg::{FsOp, FsRep};
-use common::snapshot::{decode, split_ino, OpenSnapshot, OpenedSnapshot, Schedule, TreePage};
+use common::snapshot::{OpenSnapshot, OpenedSnapshot, Schedule, TreePage, decode, split_ino};
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard};
 

@@ -17,8 +17,8 @@
 //! Each round repeats one kind of change on many files, as a program would.  The data of the files
 //! enters the history; their names do not.
 
-use super::caller::{attr_of, walk, Caller};
-use super::files::{object, Handle};
+use super::caller::{Caller, attr_of, walk};
+use super::files::{Handle, object};
 use super::history::now;
 use super::names::create;
 use crate::check::file::{FileOp, Run};
@@ -26,7 +26,7 @@ use crate::client::{Error, Result};
 use crate::host::WRITE_MAX;
 use crate::random::{below, chance, log_uniform, pick, range, shuffle};
 use crate::report::count;
-use common::fs::{Fallocate, FallocateMode, FsError, InodeNo, KillPriv, BLOCK, INLINE_MAX};
+use common::fs::{BLOCK, Fallocate, FallocateMode, FsError, INLINE_MAX, InodeNo, KillPriv};
 use common::msg::{FsOp, FsRep};
 use raftd::env::tuning::scaled;
 use std::collections::BTreeSet;

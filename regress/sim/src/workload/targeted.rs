@@ -15,10 +15,10 @@
 //! Actions that the scenario starts on a chosen host, so that they coincide with a fault.  Each
 //! runs in the background, and does nothing on a host without a live mount.
 
-use super::caller::{attr_of, Caller};
+use super::Workload;
+use super::caller::{Caller, attr_of};
 use super::locks::LatestHolder;
 use super::names::create;
-use super::Workload;
 use crate::check::directory::{DirOp, Name, TOP};
 use crate::client::{Error, Result};
 use crate::host::Host;

@@ -15,7 +15,7 @@
 //! dfsctl txn on the names that the mounts also change.  Files there are written only while they
 //! are staged, so the inode number determines the file version.
 
-use super::caller::{attr_of, Caller};
+use super::caller::{Caller, attr_of};
 use super::files::{object, write};
 use super::history::now;
 use super::names::{Area, NAMES};

@@ -14,15 +14,15 @@
 
 //! Writes the members of an archive to stdout, in the format of format.rs.
 
-use super::format::{self, End, END, S_IFBLK, S_IFCHR, S_IFIFO};
+use super::format::{self, END, End, S_IFBLK, S_IFCHR, S_IFIFO};
 use super::tree::Node;
 use crate::files::report::{Failure, Outcome};
-use common::fs::{Attr, Time, S_IFDIR, S_IFLNK, S_IFREG};
+use common::fs::{Attr, S_IFDIR, S_IFLNK, S_IFREG, Time};
 use common::sys::file::Stdout;
 use std::io::Write;
 use std::ops::Range;
-use tar_core::builder::{HeaderBuilder, PaxBuilder, LINKNAME_MAX_LEN, NAME_MAX_LEN};
-use tar_core::{EntryType, HeaderError, HEADER_SIZE};
+use tar_core::builder::{HeaderBuilder, LINKNAME_MAX_LEN, NAME_MAX_LEN, PaxBuilder};
+use tar_core::{EntryType, HEADER_SIZE, HeaderError};
 
 const BLOCK: u64 = HEADER_SIZE as u64;
 /// An archive ends at a multiple of tar's default record size.

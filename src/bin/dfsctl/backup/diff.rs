@@ -18,7 +18,7 @@
 
 use super::format::{Fingerprint, Quota};
 use super::tree::{self, Damage, Listing, Node, Tree};
-use super::{offline, status, Target};
+use super::{Target, offline, status};
 use crate::client::restrict;
 use crate::files::escape;
 use crate::files::plan::UserPath;

@@ -18,9 +18,9 @@
 
 use super::archive::{Archive, Body};
 use super::diff::{self, Change, Pair, Step, Walk};
-use super::format::{self, Base, Begin, Fingerprint, BEGIN, BEGIN_MAX, LOST, REMOVED, S_IFSOCK};
+use super::format::{self, BEGIN, BEGIN_MAX, Base, Begin, Fingerprint, LOST, REMOVED, S_IFSOCK};
 use super::tree::{self, Node, Tree};
-use super::{offline, status, Target};
+use super::{Target, offline, status};
 use crate::client::restrict;
 use crate::files::escape;
 use crate::files::plan::UserPath;
@@ -30,7 +30,7 @@ use crate::files::session::Session;
 use crate::output::show_progress;
 use common::getopt::Args;
 use common::log_warnx;
-use common::sys::file::{enlarge_pipe, Stdout};
+use common::sys::file::{Stdout, enlarge_pipe};
 use common::transaction::TreePath;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::ffi::OsString;

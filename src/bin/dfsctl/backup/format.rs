@@ -49,7 +49,7 @@
 use super::acl;
 use crate::files::escape;
 use crate::files::report::{Failure, Outcome};
-use common::fs::{Attr, Time, S_IFMT};
+use common::fs::{Attr, S_IFMT, Time};
 use common::identity::ClusterId;
 use common::xattr::{ACL_ACCESS, ACL_DEFAULT};
 use std::fmt::{self, Write};

@@ -42,7 +42,7 @@ mod state;
 mod update;
 
 use super::tree::Tree;
-use super::{status, Target};
+use super::{Target, status};
 use crate::files::escape;
 use crate::files::plan::UserPath;
 use crate::files::report::{Failure, Outcome};

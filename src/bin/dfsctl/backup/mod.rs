@@ -39,12 +39,12 @@ mod status;
 mod tree;
 mod writer;
 
-use crate::client::{restrict, Records};
+use crate::client::{Records, restrict};
 use crate::files::report::{Failure, Outcome};
 use crate::files::session::Session;
 use common::ctl::CtlRep;
 use common::msg::FsOp;
-use common::snapshot::{decode, BackupOp};
+use common::snapshot::{BackupOp, decode};
 use common::sys::privilege::is_root;
 use std::path::{Path, PathBuf};
 

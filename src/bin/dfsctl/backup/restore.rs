@@ -41,9 +41,9 @@ mod space;
 mod status;
 mod steps;
 
-use super::diff::{quotas, Pair, Step, Walk};
-use super::tree::{Node, Tree};
 use super::Target;
+use super::diff::{Pair, Step, Walk, quotas};
+use super::tree::{Node, Tree};
 use crate::client::restrict;
 use crate::files::escape;
 use crate::files::plan::UserPath;

@@ -17,7 +17,7 @@
 use super::Target;
 use crate::client::{self, Records, Reply};
 use crate::files::report::{Failure, Outcome};
-use crate::files::session::{unexpected_reply, CLOSED};
+use crate::files::session::{CLOSED, unexpected_reply};
 use crate::output::visible;
 use crate::watchdog::Watchdog;
 use common::ctl::{CtlReq, CtlSummary};

@@ -18,12 +18,12 @@ use super::format::Xattr;
 use crate::files::escape;
 use crate::files::reader::Reader;
 use crate::files::report::{Failure, Outcome};
-use crate::files::session::{unexpected_reply, Session};
-use common::fs::{check_name, Attr, FsError, InodeNo, ReqId, Time, NAME_MAX, S_IFMT};
+use crate::files::session::{Session, unexpected_reply};
+use common::fs::{Attr, FsError, InodeNo, NAME_MAX, ReqId, S_IFMT, Time, check_name};
 use common::identity::{ClusterId, ClusterIdentity};
 use common::msg::{FsOp, FsRep};
 use common::snapshot::{
-    self, BackupOp, OpenSnapshot, TreeEntry, TreeFile, TreePage, SNAPSHOTS_MAX,
+    self, BackupOp, OpenSnapshot, SNAPSHOTS_MAX, TreeEntry, TreeFile, TreePage,
 };
 use common::transaction::TreePath;
 use std::collections::VecDeque;
@@ -91,7 +91,7 @@ impl Node {
 
     /// The inode number without the slot, which is the same in all snapshots.
     pub fn ino(&self) -> u64 {
-        snapshot::split_ino(self.attr.ino).1 .0
+        snapshot::split_ino(self.attr.ino).1.0
     }
 
     /// Builds a node from a listed file, and fetches its extended attributes if the listing has
@@ -156,7 +156,7 @@ impl Tree {
                     name: opened.name,
                     index: opened.index,
                     time: opened.time,
-                })
+                });
             }
             Ok(_) => return Err(unexpected_reply()),
             Err(FsError::NotFound) => "no such snapshot".into(),

@@ -20,13 +20,13 @@
 //! raftd reads requests even while its replies are not read, so a full socket is no deadlock.
 
 use crate::files::report::{Failure, Outcome};
-use crate::files::session::{unexpected_reply, Answer, Session};
+use crate::files::session::{Answer, Session, unexpected_reply};
 use common::fs::{
-    Attr, Cookie, Dirent, FsError, InodeNo, KillPriv, ReqId, SetAttr, SetTime, Time, BLOCK, IO_MAX,
-    S_IFDIR, S_IFMT, S_IFREG,
+    Attr, BLOCK, Cookie, Dirent, FsError, IO_MAX, InodeNo, KillPriv, ReqId, S_IFDIR, S_IFMT,
+    S_IFREG, SetAttr, SetTime, Time,
 };
 use common::msg::{FsOp, FsRep};
-use common::xattr::{XattrMode, ACL_ACCESS, ACL_DEFAULT};
+use common::xattr::{ACL_ACCESS, ACL_DEFAULT, XattrMode};
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Display;
@@ -249,31 +249,36 @@ impl Writer {
             Kind::Symlink(target) => target.len(),
             _ => 0,
         };
-        self.queue([&handle, dir], When::DirExists, bytes, move |[_, parent]| {
-            let mknod = |name, kind: u32, rdev| FsOp::Mknod {
-                parent,
-                name,
-                mode: kind | 0o600,
-                umask: 0,
-                rdev,
-            };
-            only(match kind {
-                // Create would also open the file.
-                Kind::File => mknod(name, S_IFREG, 0),
-                Kind::Special { kind, rdev } => mknod(name, kind, rdev),
-                Kind::Dir => FsOp::Mkdir {
+        self.queue(
+            [&handle, dir],
+            When::DirExists,
+            bytes,
+            move |[_, parent]| {
+                let mknod = |name, kind: u32, rdev| FsOp::Mknod {
                     parent,
                     name,
-                    mode: 0o700,
+                    mode: kind | 0o600,
                     umask: 0,
-                },
-                Kind::Symlink(target) => FsOp::Symlink {
-                    parent,
-                    name,
-                    target,
-                },
-            })
-        })?;
+                    rdev,
+                };
+                only(match kind {
+                    // Create would also open the file.
+                    Kind::File => mknod(name, S_IFREG, 0),
+                    Kind::Special { kind, rdev } => mknod(name, kind, rdev),
+                    Kind::Dir => FsOp::Mkdir {
+                        parent,
+                        name,
+                        mode: 0o700,
+                        umask: 0,
+                    },
+                    Kind::Symlink(target) => FsOp::Symlink {
+                        parent,
+                        name,
+                        target,
+                    },
+                })
+            },
+        )?;
         Ok(handle)
     }
 

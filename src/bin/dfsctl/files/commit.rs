@@ -19,11 +19,11 @@
 
 use super::plan::{Action, Item, Plan, Source};
 use super::report::{Failure, Outcome, Progress};
-use super::session::{unexpected_reply, Answer, Session};
-use common::fs::{FsError, KillPriv, ReqId, IO_MAX};
+use super::session::{Answer, Session, unexpected_reply};
+use common::fs::{FsError, IO_MAX, KillPriv, ReqId};
 use common::msg::{FsOp, FsRep};
 use common::transaction::{
-    Abort, Condition, Expect, Step, Transaction, TreePath, Version, PATH_BYTES_MAX,
+    Abort, Condition, Expect, PATH_BYTES_MAX, Step, Transaction, TreePath, Version,
 };
 use std::collections::{HashMap, HashSet};
 use std::io::Read;
@@ -231,10 +231,10 @@ impl<'a> Upload<'a> {
     fn receive(&mut self) -> Outcome<Answer> {
         let answer = self.session.receive()?;
         self.unaccepted.remove(&answer.id);
-        if let Some(result) = &answer.result {
-            if let (Some(item), Err(e)) = (self.writes.remove(&answer.id), result) {
-                self.failed.get_or_insert_with(|| refused(*e).at(item));
-            }
+        if let Some(result) = &answer.result
+            && let (Some(item), Err(e)) = (self.writes.remove(&answer.id), result)
+        {
+            self.failed.get_or_insert_with(|| refused(*e).at(item));
         }
         Ok(answer)
     }

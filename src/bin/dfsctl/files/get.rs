@@ -17,7 +17,7 @@
 use super::plan::UserPath;
 use super::reader::{Reader, SHORT};
 use super::report::{Failure, Outcome, Progress};
-use super::session::{unexpected_reply, Session};
+use super::session::{Session, unexpected_reply};
 use common::fs::{Attr, FsError};
 use common::msg::{FsOp, FsRep, LookedUp};
 use common::sys::file::Stdout;
@@ -68,7 +68,7 @@ fn open(session: &mut Session, path: &UserPath) -> Outcome<Attr> {
             attr if attr.is_file() => attr.ino,
             attr if attr.is_dir() => return Err(Failure::error(FsError::IsDir)),
             attr if attr.is_symlink() => {
-                return Err(Failure::error("is a symbolic link, which is not followed"))
+                return Err(Failure::error("is a symbolic link, which is not followed"));
             }
             _ => return Err(Failure::error("not a regular file")),
         };

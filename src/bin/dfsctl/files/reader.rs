@@ -15,8 +15,8 @@
 //! Reads the data of one file with several requests at a time, and can skip its holes.
 
 use super::report::{Failure, Outcome};
-use super::session::{unexpected_reply, Answer, Session};
-use common::fs::{Attr, FsError, InodeNo, ReqId, BLOCK, IO_MAX};
+use super::session::{Answer, Session, unexpected_reply};
+use common::fs::{Attr, BLOCK, FsError, IO_MAX, InodeNo, ReqId};
 use common::msg::{FsOp, FsRep};
 use std::collections::VecDeque;
 use std::ops::Range;

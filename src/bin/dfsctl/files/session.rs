@@ -21,7 +21,7 @@ use common::conf::MountId;
 use common::ctl::{CtlMount, CtlRep, CtlReq};
 use common::fs::{Attr, Cred, FsError, InodeNo, MountRoot, ReqId};
 use common::imsg::{Imsg, ImsgReader, ImsgWriter, Imsgbuf, Message, ReadStatus};
-use common::msg::{FsOp, FsRep, FusedToRaftd, RaftdToFused, BULK_BUF, FUSED_FRAME_MAX};
+use common::msg::{BULK_BUF, FUSED_FRAME_MAX, FsOp, FsRep, FusedToRaftd, RaftdToFused};
 use common::sys::poll::{self, PollFlags};
 use common::sys::socket::{set_bufs, socketpair};
 use common::transaction::TreePath;

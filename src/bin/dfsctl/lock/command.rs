@@ -14,8 +14,8 @@
 
 //! The work of the original dfsctl process: starts the command, forwards signals, and waits for it.
 
-use super::channel::{receive, Processes, Rest};
-use super::exit::{fail, Failure, EX_OSERR, EX_SOFTWARE};
+use super::channel::{Processes, Rest, receive};
+use super::exit::{EX_OSERR, EX_SOFTWARE, Failure, fail};
 use super::guard::STOP_LIMIT;
 use super::terminal::Group;
 use crate::client::restrict;

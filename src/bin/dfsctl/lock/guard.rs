@@ -26,12 +26,12 @@
 //!
 //! While the command runs, the main thread waits for nothing but events and these times.
 
-use super::channel::{receive, Processes, Rest};
-use super::exit::{fail, refusal, Failure, EX_OSERR, EX_SOFTWARE};
-use super::link::{now, Deadline, Link, LinkEvent};
+use super::channel::{Processes, Rest, receive};
+use super::exit::{EX_OSERR, EX_SOFTWARE, Failure, fail, refusal};
+use super::link::{Deadline, Link, LinkEvent, now};
 use crate::client::restrict;
-use common::ctl::lock::LockAction;
 use common::ctl::CtlResult;
+use common::ctl::lock::LockAction;
 use common::fs::FsError;
 use common::log_warnx;
 use common::proc::Pid;
@@ -41,7 +41,7 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{channel, Receiver, Sender};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 

@@ -16,19 +16,19 @@
 //! indefinitely, so it runs in its own thread.  A request is retried until raftd replies.
 
 use crate::client::Connection;
-use common::ctl::lock::{LockAction, LockRep, LockReq, FIRST_VERSION};
-use common::ctl::{CtlRep, CtlReq, CtlResult, CTL_FRAME_MAX};
+use common::ctl::lock::{FIRST_VERSION, LockAction, LockRep, LockReq};
+use common::ctl::{CTL_FRAME_MAX, CtlRep, CtlReq, CtlResult};
 use common::fs::{FsError, InodeNo};
-use common::imsg::{ImsgError, IMSG_VERSION};
+use common::imsg::{IMSG_VERSION, ImsgError};
 use common::log_warnx;
 use common::sys::poll::boottime;
 use common::sys::random::random_u64;
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -182,7 +182,7 @@ impl Link {
             match result {
                 Ok(reply) => return (reply, sent),
                 Err(ImsgError::Version { theirs, .. }) if theirs < FIRST_VERSION => {
-                    return (CtlRep::Result(CtlResult::Failed), sent)
+                    return (CtlRep::Result(CtlResult::Failed), sent);
                 }
                 Err(ImsgError::Version { theirs, .. }) => self.version = theirs,
                 Err(_) => {}

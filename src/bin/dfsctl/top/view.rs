@@ -16,7 +16,7 @@
 
 use crate::client::Records;
 use crate::files::escape;
-use crate::json::{array, object, quoted, Object};
+use crate::json::{Object, array, object, quoted};
 use crate::output::{size, visible};
 use common::fs::NodeId;
 use common::load::{Load, Missing, NodeLoad, Query, Requester, Row, Subject};

@@ -131,11 +131,11 @@ impl Ops {
         }
         drop_name(parent, name);
         // A lookup may have replaced the stale dentry before that, and getcwd(3) needs the new one.
-        if let Some(dentry) = cached().filter(|d| lock(&self.state).inodes.is_dir(d.ino)) {
-            if let Err(retry) = self.look_up_cached(dentry.ino) {
-                let pause = self.next_pause(dentry.ino, retry);
-                self.follow_later(dentry.ino, (parent, name.into()), pause);
-            }
+        if let Some(dentry) = cached().filter(|d| lock(&self.state).inodes.is_dir(d.ino))
+            && let Err(retry) = self.look_up_cached(dentry.ino)
+        {
+            let pause = self.next_pause(dentry.ino, retry);
+            self.follow_later(dentry.ino, (parent, name.into()), pause);
         }
         false
     }

@@ -40,8 +40,8 @@
 use super::dentry_table::Name;
 use super::gate_table::{GateTable, NameTtl};
 use crate::ops::{Caller, Dentry, OnResume, Ops, State, Ticket};
-use crate::state::ttl::Ttl;
 use crate::state::TTL;
+use crate::state::ttl::Ttl;
 use crate::util::lock;
 use common::edit::Edit;
 use common::fs::{Attr, InodeNo, ReqId};
@@ -240,7 +240,7 @@ impl Gates {
     pub(in crate::ops::names) fn note_revalidated(&mut self, pid: u32, at: Dentry) {
         let name = owned_name(at);
         if let Some(stale) = self.names.stale(&name) {
-            stale.thread = Some(pid).filter(|_| !stale.ttl.is_in_flight());
+            stale.thread = (!stale.ttl.is_in_flight()).then_some(pid);
             self.expired_by.insert(pid, name);
         }
     }

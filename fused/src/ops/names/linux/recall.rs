@@ -23,8 +23,8 @@ use common::fs::InodeNo;
 use common::msg::{CacheGrant, FusedToRaftd};
 use common::timing::GATE_MARGIN;
 use std::ops::Range;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 impl State {

@@ -36,7 +36,7 @@
 use super::dir_tree::{DirTree, Link};
 use crate::state::saved::{Fact, Saved};
 use common::fs::{InodeNo, ReqId};
-use common::lookup::dirs::{name_of, Request, GRACE, OPEN_MAX};
+use common::lookup::dirs::{GRACE, OPEN_MAX, Request, name_of};
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::fs::File;
 use std::io::Write as _;

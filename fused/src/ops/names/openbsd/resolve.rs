@@ -26,7 +26,7 @@ use crate::ops::names::lookup::{EntryOut, Lookup};
 use crate::ops::request::attr_of;
 use crate::ops::{AttrOut, Dentry, Ops, State};
 use crate::util::lock;
-use common::fs::{check_name, Attr, FsError, InodeNo};
+use common::fs::{Attr, FsError, InodeNo, check_name};
 use common::msg::FsOp;
 use nix::errno::Errno;
 use std::time::Instant;

@@ -30,7 +30,7 @@
 //! REMOVED has no contents, and cancels the earlier records of that file.
 
 use super::DIR;
-use crate::env::file::{read_retrying, sync_dir, Durable, FileExt, MetadataExt};
+use crate::env::file::{Durable, FileExt, MetadataExt, read_retrying, sync_dir};
 use crate::util::{ignore_missing, invalid, outer_path};
 use common::{log_warn, log_warnx};
 use crc32c::{crc32c, crc32c_append};

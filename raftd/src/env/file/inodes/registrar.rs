@@ -20,7 +20,7 @@
 
 use super::journal::{self, Item, Journal, Unreadable};
 use super::spares::{self, Slot};
-use super::{child, DIR};
+use super::{DIR, child};
 use crate::env::clock::sleep_blocking;
 use crate::env::file::{open_retrying, sync_dir};
 use crate::env::random::random_u64;

@@ -24,7 +24,7 @@
 //! FFS does not do both atomically.
 
 use super::DIR;
-use crate::env::file::{open_retrying, MetadataExt, OpenOptionsExt};
+use crate::env::file::{MetadataExt, OpenOptionsExt, open_retrying};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;

@@ -15,7 +15,7 @@
 //! The names and permissions that mounts cache under the cache part, and their recall before a
 //! change by any node (mount/gates.rs).  fused's overview explains why those two suffice.
 
-use super::{now, HeldLease, State, RENEW_AT};
+use super::{HeldLease, RENEW_AT, State, now};
 use crate::env::clock::sleep;
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
@@ -24,7 +24,7 @@ use crate::util::Mutex;
 use common::fs::InodeNo;
 use common::msg::CacheGrant;
 use common::timing::KERNEL_SLACK;
-use futures_util::future::{join_all, BoxFuture, FutureExt};
+use futures_util::future::{BoxFuture, FutureExt, join_all};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

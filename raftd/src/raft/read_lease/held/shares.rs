@@ -15,7 +15,7 @@
 //! The shares that mounts have of the contents part (mount/read_lease.rs).  Each has a pipe.  Closing
 //! that revokes the share at once, with no need to wait for fused.
 
-use super::{now, HeldLease};
+use super::{HeldLease, now};
 use crate::fs::inode_set::InodeSet;
 use common::sys::socket::pipe;
 use std::collections::BTreeMap;

@@ -19,7 +19,7 @@ use super::{Flusher, MARKS, PURGES};
 use crate::env::clock::Instant;
 use crate::store::wal::record::{Base, MARK, SEGMENT_HEADER};
 use crate::store::wal::recovery::LiveSegment;
-use crate::store::wal::segment::{Spare, FILES_MIN, KEPT};
+use crate::store::wal::segment::{FILES_MIN, KEPT, Spare};
 use crate::store::wal::{Kind, Record};
 use common::log_warnx;
 use std::io;

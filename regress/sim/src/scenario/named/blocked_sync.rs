@@ -15,21 +15,21 @@
 //! Scripted tests in which OpenBSD's sync(2) waits for a mount, and so for raftd.  Most use one
 //! node, which no peer can stand in for or repair.
 
-use super::test_file::{await_that, call, data_directory, schedule_resync, TestFile, BYTE, OFFSET};
 use super::Scenario;
+use super::test_file::{BYTE, OFFSET, TestFile, await_that, call, data_directory, schedule_resync};
 use crate::client::Client;
 use crate::kernel::inodes::block_sync;
 use crate::kernel::{disk, process};
 use crate::scenario::cluster::Cluster;
-use crate::scenario::fault::around;
 use crate::scenario::fault::Fault::*;
 use crate::scenario::fault::Outage::*;
+use crate::scenario::fault::around;
 use crate::scenario::formation::Layout;
 use crate::scenario::secs;
 use common::ctl::CtlReq;
-use common::fs::{InodeNo, BLOCK};
+use common::fs::{BLOCK, InodeNo};
 use common::msg::{FsOp, FsRep};
-use common::snapshot::{join_ino, split_ino, OpenSnapshot};
+use common::snapshot::{OpenSnapshot, join_ino, split_ino};
 use raftd::env::file::inodes::Findings;
 use raftd::env::tuning::orders_allocation;
 use raftd::node::daemon::{check_store, open_store};

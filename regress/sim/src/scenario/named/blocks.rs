@@ -14,9 +14,9 @@
 
 //! Scripted tests of block repair and of dfsctl verify.
 
-use super::test_file::{await_that, stop_with_uncommitted_entry, suspend_read_leases};
-use super::test_file::{TestFile, BYTE, OFFSET};
 use super::Scenario;
+use super::test_file::{BYTE, OFFSET, TestFile};
+use super::test_file::{await_that, stop_with_uncommitted_entry, suspend_read_leases};
 use crate::client::Client;
 use crate::kernel::disk;
 use crate::scenario::cluster::Cluster;
@@ -29,7 +29,7 @@ use common::checksum::{BAD, UNVERIFIED};
 use common::ctl::CtlReq;
 use common::fs::BLOCK;
 use common::msg::{FsOp, FsRep};
-use common::snapshot::{join_ino, split_ino, OpenSnapshot};
+use common::snapshot::{OpenSnapshot, join_ino, split_ino};
 use raftd::metrics::{REPAIRS, SCRUB_BYTES, SCRUB_PASSES};
 use std::thread::sleep;
 

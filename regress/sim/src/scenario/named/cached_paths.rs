@@ -15,11 +15,11 @@
 //! A transaction removes /a/file while /a and /b are being exchanged.  The leader resolves the path
 //! to one directory, and apply to the other, whose name a kernel has cached.
 
+use super::Scenario;
 use super::caches::add_mount;
 use super::mounts::call_mount;
-use super::Scenario;
-use crate::client::kernel_cache::Key;
 use crate::client::Client;
+use crate::client::kernel_cache::Key;
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::Fault::*;
 use crate::scenario::formation::Layout;
@@ -30,7 +30,7 @@ use common::fs::InodeNo;
 use common::msg::{FsOp, FsRep};
 use common::transaction::{Step, Transaction, TreePath};
 use std::sync::Arc;
-use std::thread::{sleep, JoinHandle};
+use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 
 pub const SCENARIOS: &[Scenario] = scenarios![

@@ -15,9 +15,9 @@
 //! Scripted tests of cached names and permissions.  In each round the kernel of one mount, the holder, has TTLs when
 //! a fault begins, and keeps reading while another client makes a change.
 
+use super::Scenario;
 use super::mounts::{call_mount, new_directory_ahead};
 use super::test_file::await_that;
-use super::Scenario;
 use crate::check::file::Run;
 use crate::client::kernel_cache::{KernelCache, Key, PERMISSIONS};
 use crate::client::{Client, Error};
@@ -25,18 +25,18 @@ use crate::host::WRITE_MAX;
 use crate::kernel::now;
 use crate::random::{chance, pick};
 use crate::scenario::cluster::Cluster;
-use crate::scenario::fault::around;
 use crate::scenario::fault::Fault::*;
+use crate::scenario::fault::around;
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
-use crate::workload::{attr_of, create, mkdir, walk, write, CacheChange, WARM_UP};
+use crate::workload::{CacheChange, WARM_UP, attr_of, create, mkdir, walk, write};
 use common::conf::{Mount, MountId};
 use common::ctl::CtlReq;
 use common::fs::{FsError, InodeNo, SetAttr};
 use common::msg::{ChannelKind, FsOp};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
-use std::thread::{sleep, JoinHandle};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 
 /// How long a slow mount takes to act on a recall.

@@ -14,8 +14,8 @@
 
 //! Scripted tests of wall clocks that differ.
 
-use super::test_file::await_that;
 use super::Scenario;
+use super::test_file::await_that;
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::Fault::{ClockJump, Down, SlowDisk};
 use crate::scenario::fault::Outage::Kill;

@@ -14,20 +14,20 @@
 
 //! Scripted tests of slow, full and corrupt disks.
 
-use super::test_file::{await_that, call, data_directory, schedule_resync, TestFile, BYTE, OFFSET};
 use super::Scenario;
+use super::test_file::{BYTE, OFFSET, TestFile, await_that, call, data_directory, schedule_resync};
 use crate::coverage::has_rejoined_since;
 use crate::kernel::disk::{self, Area};
 use crate::kernel::inodes::block_sync;
 use crate::random::{pick, range};
 use crate::scenario::cluster::Cluster;
-use crate::scenario::fault::around;
 use crate::scenario::fault::Fault::*;
 use crate::scenario::fault::Outage::*;
+use crate::scenario::fault::around;
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
 use common::ctl::{CtlReq, MemberRole::Voter};
-use common::fs::{Fallocate, FallocateMode, InodeNo, KillPriv, BLOCK};
+use common::fs::{BLOCK, Fallocate, FallocateMode, InodeNo, KillPriv};
 use common::msg::FsOp;
 use common::xattr::XattrMode;
 use raftd::env::tuning::orders_allocation;

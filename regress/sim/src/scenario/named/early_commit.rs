@@ -45,11 +45,11 @@
 //! noted the flush of its own blank entry.  That also covers an entry that a later leader has
 //! copied to the follower (figure 8 of the Raft paper).
 
+use super::Scenario;
 use super::caches::add_mount_with_timeout;
 use super::leadership::with_wrong_address;
 use super::mounts::call_mount;
 use super::test_file::await_that;
-use super::Scenario;
 use crate::client::{Client, Reply};
 use crate::coverage::{EARLY_COMMIT, NON_LEADER_OFFER, OUTDATED_OFFER};
 use crate::host::WRITE_MAX;
@@ -62,15 +62,15 @@ use crate::scenario::fault::{around, between, one_way};
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
 use crate::workload::{attr_of, create, setattr, walk};
-use common::ctl::snapshot::CtlSchedule;
 use common::ctl::MemberRole::{Learner, Voter};
+use common::ctl::snapshot::CtlSchedule;
 use common::ctl::{CtlRep, CtlReq, Role};
 use common::fs::{InodeNo, KillPriv};
 use common::msg::{ChannelKind, FsOp, LookedUp};
 use common::snapshot::Schedule;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::thread::{sleep, JoinHandle};
+use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 
 /// The first cluster version with early commits.

@@ -15,11 +15,11 @@
 //! Scripted tests of the changes that a lock holder has pending, in other files, while its node is
 //! away for longer than the lease.
 
+use super::Scenario;
 use super::caches::add_mount_with_timeout;
-use super::locks::{lock, OWNER};
+use super::locks::{OWNER, lock};
 use super::mounts::call_mount;
 use super::test_file::await_that;
-use super::Scenario;
 use crate::check::file::Run;
 use crate::client::control::Control;
 use crate::client::guard::Guard;
@@ -28,10 +28,11 @@ use crate::coverage::lock_losses_since;
 use crate::kernel::now;
 use crate::random::{next, pick};
 use crate::scenario::cluster::Cluster;
-use crate::scenario::fault::around;
 use crate::scenario::fault::Fault::*;
+use crate::scenario::fault::around;
 use crate::scenario::formation::Layout;
 use crate::scenario::{schedule, secs};
+use crate::tuning::set_dead_after;
 use crate::workload::{attr_of, create, mkdir, setattr, walk, write};
 use common::ctl::lock::{LockAction, LockRep, LockReq};
 use common::ctl::{CtlRep, CtlReq};
@@ -189,7 +190,7 @@ impl Test {
 /// With a rival, no pending change takes effect.  Without one, all succeed.  That holds for a
 /// mount's lock and for that of a command.
 fn run(has_rival: bool, restart: Restart) {
-    std::env::set_var("DFSD_DEAD_AFTER", "540");
+    set_dead_after(540);
     let cluster = Cluster::form(Layout::static_peers(3).with_lock_lease(LOCK_LEASE_MIN));
     cluster.workload.finish(&[]);
     let host = *pick(&[1, 2, 3]);

@@ -14,8 +14,8 @@
 
 //! Scripted tests of a log that fills a disk.  They run with small disks.
 
-use super::test_file::{await_that, TestFile};
 use super::Scenario;
+use super::test_file::{TestFile, await_that};
 use crate::digests;
 use crate::host::WRITE_MAX;
 use crate::intercept::Space;
@@ -23,7 +23,7 @@ use crate::kernel::disk::{self, Area, FileSet};
 use crate::kernel::inodes::block_sync;
 use crate::kernel::now;
 use crate::random::range;
-use crate::scenario::cluster::{Cluster, CONVERGENCE_BOUND};
+use crate::scenario::cluster::{CONVERGENCE_BOUND, Cluster};
 use crate::scenario::fault::Fault::{Down, FlipBit, SlowFiles};
 use crate::scenario::fault::Outage::{Kill, Stop};
 use crate::scenario::formation::Layout;

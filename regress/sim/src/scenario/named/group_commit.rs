@@ -14,10 +14,10 @@
 
 //! Scripted tests of when a proposal enters the leader's log.
 
+use super::Scenario;
 use super::caches::add_mount;
 use super::mounts::call_mount;
 use super::test_file::await_that;
-use super::Scenario;
 use crate::client::Client;
 use crate::kernel::sched;
 use crate::scenario::cluster::Cluster;
@@ -28,7 +28,7 @@ use crate::workload::{attr_of, create, setattr};
 use common::fs::{InodeNo, KillPriv};
 use common::msg::{ChannelKind, FsOp};
 use std::sync::Arc;
-use std::thread::{sleep, JoinHandle};
+use std::thread::{JoinHandle, sleep};
 
 /// Periodic entries can disturb a sample, so one failure in this many is tolerated.
 const SAMPLES: usize = 6;

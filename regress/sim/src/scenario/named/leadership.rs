@@ -14,8 +14,8 @@
 
 //! Scripted tests of elections and leadership transfers.
 
-use super::test_file::{TestFile, BYTE, OFFSET};
 use super::Scenario;
+use super::test_file::{BYTE, OFFSET, TestFile};
 use crate::random::{millis, range};
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::Fault::*;

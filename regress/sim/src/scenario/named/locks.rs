@@ -14,17 +14,18 @@
 
 //! Scripted tests of locks whose holder has been away for longer than its lease.
 
+use super::Scenario;
 use super::caches::add_mount;
 use super::mounts::call_mount;
 use super::test_file::await_that;
-use super::Scenario;
 use crate::client::{Client, Error, Reply};
 use crate::random::{chance, pick};
 use crate::scenario::cluster::Cluster;
-use crate::scenario::fault::around;
 use crate::scenario::fault::Fault::*;
+use crate::scenario::fault::around;
 use crate::scenario::formation::Layout;
 use crate::scenario::secs;
+use crate::tuning::set_dead_after;
 use crate::workload::{attr_of, create};
 use common::fs::{FsError, InodeNo};
 use common::lock::{LockKind, LockRange};
@@ -84,7 +85,7 @@ fn lock_files(cluster: &Cluster) -> (usize, [Arc<Client>; 2], [InodeNo; 4]) {
 
 /// The rival's requests succeed at once, also under a new leader, and the other lock stays.
 fn only_wanted_locks_are_lost() {
-    std::env::set_var("DFSD_DEAD_AFTER", "540");
+    set_dead_after(540);
     let cluster = Cluster::form(Layout::static_peers(3));
     let (host, [holder, rival], [idle, asked, awaited, tested]) = lock_files(&cluster);
     cluster.inject(Cut(around(host)));
@@ -122,7 +123,7 @@ fn only_wanted_locks_are_lost() {
 }
 
 fn locks_outlast_an_outage_of_all_nodes() {
-    std::env::set_var("DFSD_DEAD_AFTER", "540");
+    set_dead_after(540);
     let cluster = Cluster::form(Layout::static_peers(3));
     let (_, [holder, rival], files) = lock_files(&cluster);
     for host in 1..=3 {
@@ -146,7 +147,7 @@ fn locks_outlast_an_outage_of_all_nodes() {
 
 /// All links are down for longer than the lease, or even than it takes to presume a node dead.
 fn a_leader_without_a_quorum_expires_nothing() {
-    std::env::set_var("DFSD_DEAD_AFTER", "30");
+    set_dead_after(30);
     let cluster = Cluster::form(Layout::static_peers(3));
     let (_, [holder, rival], files) = lock_files(&cluster);
     for host in 1..=3 {

@@ -14,18 +14,18 @@
 
 //! Scripted tests of what the clients of raftd see.
 
-use super::test_file::{call, suspend_read_leases, TestFile, OFFSET};
 use super::Scenario;
+use super::test_file::{OFFSET, TestFile, call, suspend_read_leases};
 use crate::client::{Client, Error, Reply};
 use crate::scenario::cluster::Cluster;
-use crate::scenario::fault::around;
 use crate::scenario::fault::Fault::*;
+use crate::scenario::fault::around;
 use crate::scenario::formation::Layout;
 use crate::scenario::node::Node;
 use crate::scenario::{ms, secs};
-use crate::workload::{attr_of, create, mkdir, setattr, walk, WARM_UP};
+use crate::workload::{WARM_UP, attr_of, create, mkdir, setattr, walk};
 use common::ctl::CtlReq;
-use common::fs::{FsError, InodeNo, KillPriv, BLOCK};
+use common::fs::{BLOCK, FsError, InodeNo, KillPriv};
 use common::msg::FsOp;
 use std::sync::Arc;
 use std::thread::{scope, sleep};
@@ -306,16 +306,20 @@ fn read_before_new_version() {
     // On the writer's node, a read would wait for the pending write.
     let host = cluster.node(2).host.clone();
     let reader = host.clone().spawn("reader", move || {
-        Client::with_dfsctl(&host, secs(30), |client| loop {
-            let (_, data) = client.wait(client.start(FsOp::Read { ino, offset, size }))?;
-            let now = version(client.wait(client.start(FsOp::Getattr { ino })));
-            match data[0] {
-                0 => {}
-                n if first + u64::from(n) > now => fail!("torn read: write {n} in version {now}"),
-                WRITES => return Ok(()),
-                _ => {}
+        Client::with_dfsctl(&host, secs(30), |client| {
+            loop {
+                let (_, data) = client.wait(client.start(FsOp::Read { ino, offset, size }))?;
+                let now = version(client.wait(client.start(FsOp::Getattr { ino })));
+                match data[0] {
+                    0 => {}
+                    n if first + u64::from(n) > now => {
+                        fail!("torn read: write {n} in version {now}")
+                    }
+                    WRITES => return Ok(()),
+                    _ => {}
+                }
+                sleep(ms(1) / 20);
             }
-            sleep(ms(1) / 20);
         })
     });
     for n in 1..=WRITES {

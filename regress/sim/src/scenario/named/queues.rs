@@ -14,9 +14,9 @@
 
 //! Scripted tests of the queues of file I/O: one backing file is stalled, and others are not.
 
-use super::blocked_sync::{expect_in_snapshot, take_snapshot};
-use super::test_file::{TestFile, BYTE, OFFSET};
 use super::Scenario;
+use super::blocked_sync::{expect_in_snapshot, take_snapshot};
+use super::test_file::{BYTE, OFFSET, TestFile};
 use crate::kernel::disk::FileSet;
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::Fault::{Down, SlowFiles};

@@ -18,10 +18,10 @@
 pub mod moves;
 pub mod pages;
 
+use super::Scenario;
 use super::caches::add_mount;
 use super::mounts::call_mount;
 use super::test_file::await_that;
-use super::Scenario;
 use crate::client::{Client, Error};
 use crate::kernel::{now, sched};
 use crate::scenario::cluster::Cluster;
@@ -33,8 +33,8 @@ use crate::workload::{attr_of, create, mkdir, setattr, walk};
 use common::ctl::CtlReq;
 use common::fs::{Attr, FsError, InodeNo, SetAttr};
 use common::msg::{FsOp, FsRep, LookedUp};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::sleep;
 use std::time::Duration;
 

@@ -14,16 +14,16 @@
 
 //! Scripted tests of resyncs, and of the snapshot data that a node must fetch after one.
 
-use super::test_file::{await_that, call, data_directory, schedule_resync};
-use super::test_file::{stop_with_uncommitted_entry, suspend_read_leases, TestFile, BYTE};
 use super::Scenario;
+use super::test_file::{BYTE, TestFile, stop_with_uncommitted_entry, suspend_read_leases};
+use super::test_file::{await_that, call, data_directory, schedule_resync};
 use crate::coverage::damage_report;
 use crate::kernel::now;
 use crate::random::{chance, range};
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::Fault::*;
 use crate::scenario::fault::Outage::*;
-use crate::scenario::fault::{around, between, one_way, FaultId};
+use crate::scenario::fault::{FaultId, around, between, one_way};
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
 use common::checksum::{BAD, UNVERIFIED};

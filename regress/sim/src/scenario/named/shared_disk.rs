@@ -14,8 +14,8 @@
 
 //! Scripted tests of preallocation on small disks, and of disks that other programs use too.
 
-use super::test_file::{await_that, call, schedule_resync, TestFile};
 use super::Scenario;
+use super::test_file::{TestFile, await_that, call, schedule_resync};
 use crate::client::Error;
 use crate::digests;
 use crate::host::WRITE_MAX;
@@ -26,13 +26,13 @@ use crate::scenario::fault::Fault::{Down, SlowFiles};
 use crate::scenario::fault::Outage::{Kill, PowerLoss, Stop};
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
-use common::fs::{Fallocate, FallocateMode, FsError, InodeNo, KillPriv, SetAttr, BLOCK};
+use common::fs::{BLOCK, Fallocate, FallocateMode, FsError, InodeNo, KillPriv, SetAttr};
 use common::msg::FsOp;
 use raftd::env::tuning::{orders_allocation, scaled};
 use raftd::fs::capacity::has_disk_pressure;
 use raftd::fs::extent::EXTENT_BYTES;
 use raftd::fs::superblock;
-use raftd::store::reserves::{self, Use, PRESSURE_ENDS};
+use raftd::store::reserves::{self, PRESSURE_ENDS, Use};
 use std::ops::Range;
 use std::thread::sleep;
 

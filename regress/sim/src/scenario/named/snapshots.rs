@@ -14,9 +14,9 @@
 
 //! Scripted tests of the space that snapshots keep.
 
-use super::blocked_sync::{expect_in_snapshot, take_snapshot};
-use super::test_file::{await_that, call, schedule_resync, TestFile, BYTE, OFFSET};
 use super::Scenario;
+use super::blocked_sync::{expect_in_snapshot, take_snapshot};
+use super::test_file::{BYTE, OFFSET, TestFile, await_that, call, schedule_resync};
 use crate::client::{Client, Error};
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::Fault::Down;
@@ -25,7 +25,7 @@ use crate::scenario::formation::Layout;
 use crate::scenario::secs;
 use crate::workload::{attr_of, setattr};
 use common::ctl::{CtlRep, CtlReq};
-use common::fs::{FsError, InodeNo, SetAttr, S_IFREG};
+use common::fs::{FsError, InodeNo, S_IFREG, SetAttr};
 use common::msg::{FsOp, FsRep};
 use common::snapshot::OpenSnapshot;
 use raftd::fs::extent::EXTENT_BYTES;

@@ -27,7 +27,7 @@ use crate::scenario::fault::Outage::Stop;
 use crate::scenario::node::Attempt;
 use crate::scenario::{ms, secs};
 use common::ctl::CtlReq;
-use common::fs::{FsError, InodeNo, KillPriv, BLOCK};
+use common::fs::{BLOCK, FsError, InodeNo, KillPriv};
 use common::msg::{ChannelKind, FsOp, FsRep};
 use std::fs;
 use std::path::PathBuf;

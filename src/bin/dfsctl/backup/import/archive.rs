@@ -14,12 +14,12 @@
 
 //! Separates the tree in an archive from the members that export adds, and checks those.
 
-use super::input::{refused, Input};
+use super::input::{Input, refused};
 use super::member::Member;
 use super::path::{label, names};
 use super::tar::Tar;
 use crate::backup::format::{
-    own_directory, Base, Begin, End, BEGIN, BEGIN_MAX, END, PATH_MAX, REMOVED,
+    BEGIN, BEGIN_MAX, Base, Begin, END, End, PATH_MAX, REMOVED, own_directory,
 };
 use crate::files::report::Outcome;
 

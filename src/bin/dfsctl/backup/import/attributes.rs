@@ -25,14 +25,14 @@
 //!
 //! Whatever raftd would refuse is found here, so that import -n finds it too.
 
-use super::header::{number, Header};
+use super::header::{Header, number};
 use super::pax::Records;
 use crate::backup::acl;
 use crate::backup::format::{parse_time, record_acl, record_xattr};
 use crate::backup::writer::{Kind, Metadata};
 use crate::files::report::{Failure, Outcome};
-use common::fs::{Time, S_ISGID, S_ISUID};
-use common::xattr::{namespace, Namespace, ACL_ACCESS, XATTRS_MAX, XATTR_LIST_MAX, XATTR_SIZE_MAX};
+use common::fs::{S_ISGID, S_ISUID, Time};
+use common::xattr::{ACL_ACCESS, Namespace, XATTR_LIST_MAX, XATTR_SIZE_MAX, XATTRS_MAX, namespace};
 use std::collections::BTreeMap;
 
 /// Stands in for an ID that a file cannot have.  0 would give the file to root.

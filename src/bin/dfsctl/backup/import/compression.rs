@@ -26,8 +26,8 @@
 //! |        | `5? 2a 4d 18`, a skippable frame  |                                   |
 //! | lzma   | none: a plausible 13-byte header  | never                             |
 
-use super::header::{Header, BLOCK};
-use super::input::{refused, PADDING_MAX};
+use super::header::{BLOCK, Header};
+use super::input::{PADDING_MAX, refused};
 use crate::files::report::{Failure, Outcome};
 use bzip2::bufread::BzDecoder;
 use common::fs::IO_MAX;

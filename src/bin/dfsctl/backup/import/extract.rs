@@ -18,7 +18,7 @@
 use super::archive::Archive;
 use super::member::{Content, Member};
 use super::path::{label, names};
-use super::resolver::{Entry, Resolver, Type, IS_DIRECTORY, NOT_EARLIER};
+use super::resolver::{Entry, IS_DIRECTORY, NOT_EARLIER, Resolver, Type};
 use crate::backup::writer::{Handle, Kind, Metadata};
 use crate::files::report::Outcome;
 use common::snapshot::IMPORT_PREFIX;
@@ -96,10 +96,10 @@ fn add(
         Content::New(kind) => create(archive, paths, member, kind, (&dir.handle, first_name))?,
         Content::Link(target) => {
             let file = link_target(paths, target, &label)?;
-            if let Some(old) = &old {
-                if paths.writer.resolve(&old.handle)? == paths.writer.resolve(&file.handle)? {
-                    return Ok(());
-                }
+            if let Some(old) = &old
+                && paths.writer.resolve(&old.handle)? == paths.writer.resolve(&file.handle)?
+            {
+                return Ok(());
             }
             paths.writer.link(&file.handle, &dir.handle, first_name)?;
             (file.handle.clone(), file.kind)

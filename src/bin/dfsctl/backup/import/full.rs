@@ -16,7 +16,7 @@
 //! has proved complete.
 
 use super::archive::Archive;
-use super::extract::{extract, Extracted};
+use super::extract::{Extracted, extract};
 use super::input::refused;
 use super::resolver::Resolver;
 use super::staging::{self, Staging};
@@ -25,7 +25,7 @@ use crate::backup::writer::{Entries, Handle, Writer};
 use crate::files::plan::UserPath;
 use crate::files::report::{Failure, Outcome};
 use crate::files::session::Session;
-use common::fs::{check_name, FsError, InodeNo};
+use common::fs::{FsError, InodeNo, check_name};
 use common::log_warnx;
 use common::transaction::TreePath;
 

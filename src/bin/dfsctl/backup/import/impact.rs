@@ -17,17 +17,17 @@
 
 use super::archive::Archive;
 use super::member::{Content, Member};
-use super::path::{names, Chain};
+use super::path::{Chain, names};
 use super::verify::Model;
 use crate::backup::diff::{Pair, Step, Walk};
-use crate::backup::tree::{lookup, Node};
-use crate::backup::writer::{data_runs, Kind};
+use crate::backup::tree::{Node, lookup};
+use crate::backup::writer::{Kind, data_runs};
 use crate::files::escape;
 use crate::files::report::{Failure, Outcome};
-use crate::files::session::{unexpected_reply, Session};
+use crate::files::session::{Session, unexpected_reply};
 use crate::output::size;
 use common::ctl::CtlQuota;
-use common::fs::{Attr, InodeNo, BLOCK, INLINE_MAX, S_IFMT};
+use common::fs::{Attr, BLOCK, INLINE_MAX, InodeNo, S_IFMT};
 use common::msg::{FsOp, FsRep};
 
 /// The free space is checked again after this many bytes, so that staging does not fill the disk.

@@ -15,14 +15,14 @@
 //! One member of an archive: its checked name, type and metadata.
 
 use super::attributes::metadata;
-use super::header::{string, unsigned, Header, BLOCK};
+use super::header::{BLOCK, Header, string, unsigned};
 use super::input::Input;
 use super::omissions::Omissions;
 use super::path::{label, names};
-use super::pax::{Records, MULTI_VOLUME};
+use super::pax::{MULTI_VOLUME, Records};
 use super::sparse::Layout;
-use crate::backup::format::{join_device, S_IFBLK, S_IFCHR, S_IFIFO};
-use crate::backup::writer::{is_zero, Kind, Metadata};
+use crate::backup::format::{S_IFBLK, S_IFCHR, S_IFIFO, join_device};
+use crate::backup::writer::{Kind, Metadata, is_zero};
 use crate::files::report::{Failure, Outcome};
 use common::fs::{FsError, SYMLINK_MAX};
 

@@ -58,8 +58,8 @@ mod staging;
 mod tar;
 mod verify;
 
-use super::writer::Writer;
 use super::Target;
+use super::writer::Writer;
 use crate::client::restrict;
 use crate::confirm::advise;
 use crate::files::plan::UserPath;

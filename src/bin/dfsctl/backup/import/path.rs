@@ -17,7 +17,7 @@
 use crate::backup::format::check_path;
 use crate::files::escape;
 use crate::files::report::{Failure, Outcome};
-use common::fs::{check_name, FsError};
+use common::fs::{FsError, check_name};
 
 /// The most characters of a path that a message shows.
 const LABEL_MAX: usize = 1024;

@@ -21,12 +21,12 @@
 //! | pax 0.1 | record `GNU.sparse.map`: offsets and lengths, separated by commas        |
 //! | pax 1.0 | blocks before the data: a line each for the count, offsets and lengths   |
 
-use super::header::{unsigned, Header, BLOCK};
+use super::header::{BLOCK, Header, unsigned};
 use super::input::Input;
-use super::pax::{decimal, Records};
+use super::pax::{Records, decimal};
 use crate::files::reader::RANGES_MAX;
 use crate::files::report::{Failure, Outcome};
-use common::fs::{FsError, FILE_MAX};
+use common::fs::{FILE_MAX, FsError};
 use std::collections::VecDeque;
 use std::ops::Range;
 

@@ -24,8 +24,8 @@
 
 use super::attributes::FOREIGN_ACL;
 use super::compression::compressor;
-use super::header::{string, unsigned, Header, BLOCK};
-use super::input::{refused, Input, PADDING_MAX};
+use super::header::{BLOCK, Header, string, unsigned};
+use super::input::{Input, PADDING_MAX, refused};
 use super::member::{Extensions, Member, Reader};
 use super::omissions::Omissions;
 use super::pax::Records;

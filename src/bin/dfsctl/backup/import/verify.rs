@@ -19,8 +19,8 @@
 
 use super::archive::Archive;
 use super::member::{Content, Member};
-use super::path::{label, names, Chain};
-use super::resolver::{Type, IS_DIRECTORY, NOT_EARLIER};
+use super::path::{Chain, label, names};
+use super::resolver::{IS_DIRECTORY, NOT_EARLIER, Type};
 use crate::backup::format::{Begin, DEPTH_MAX};
 use crate::backup::writer::Kind;
 use crate::files::escape;

@@ -15,8 +15,8 @@
 //! Warns if other users can reach set-ID files or devices in the mirror.  The mounts of dfsd are
 //! nosuid and nodev, so the mirror would let root on any peer gain root on this machine.
 
-use super::own::{admits_others, Mirror};
 use super::Label;
+use super::own::{Mirror, admits_others};
 use crate::backup::format::{S_IFBLK, S_IFCHR};
 use crate::backup::tree::Node;
 use crate::confirm::advise;

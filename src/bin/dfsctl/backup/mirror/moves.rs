@@ -19,10 +19,10 @@
 //! an interrupted one finds what that has set aside.  A renamed directory is created again, and its
 //! files are moved.  Like any other local file, a copy is compared unless its stamp is unchanged.
 
+use super::Label;
 use super::cursor::Names;
 use super::own::Mirror;
 use super::state::{Records, Stamp};
-use super::Label;
 use crate::backup::diff::{Pair, Step, Walk};
 use crate::backup::tree::Node;
 use crate::files::report::Outcome;
@@ -67,7 +67,7 @@ impl Moves {
         // The data version of each file that is new at its path, and the files with several names.
         let mut arrivals = HashMap::new();
         let mut linked = HashSet::new();
-        let top = Some(root.clone()).filter(|_| !records.is_first_run());
+        let top = (!records.is_first_run()).then(|| root.clone());
         let mut walk = Walk::single(top);
         while let Some(step) = walk.next(session)? {
             let node = match step {

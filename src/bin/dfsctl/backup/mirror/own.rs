@@ -16,9 +16,9 @@
 
 use crate::backup::tree::Tree;
 use common::ctl::snapshot::Utc;
-use common::sys::dir::{confine, Dir, Inode};
+use common::sys::dir::{Dir, Inode, confine};
 use common::sys::file::{close, syncfs};
-use common::sys::mount::{mounts, FSTYPE};
+use common::sys::mount::{FSTYPE, mounts};
 use common::xattr::ACL_DEFAULT;
 use std::ffi::{CStr, OsStr};
 use std::fmt::Display;

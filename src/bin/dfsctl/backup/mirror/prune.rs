@@ -15,10 +15,10 @@
 //! Removes each local name that the snapshot lacks, or has with another file type, and sets the
 //! copies of renamed files aside.
 
+use super::Label;
 use super::cursor::{Cursor, Names};
 use super::moves::Moves;
-use super::own::{has_empty_lost_found, LOST_FOUND, OWN};
-use super::Label;
+use super::own::{LOST_FOUND, OWN, has_empty_lost_found};
 use crate::backup::diff::{Pair, Step, Walk};
 use crate::backup::tree::Node;
 use crate::files::report::Outcome;

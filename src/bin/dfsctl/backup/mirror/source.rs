@@ -25,8 +25,8 @@
 //!
 //! Earlier releases wrote only the first three lines.  An empty file accepts any source.
 
-use super::own::{is_unused, Claim, SOURCE};
-use super::state::{packed, Records};
+use super::own::{Claim, SOURCE, is_unused};
+use super::state::{Records, packed};
 use crate::backup::diff::{Pair, Step, Walk};
 use crate::backup::status;
 use crate::backup::tree::Tree;

@@ -14,12 +14,12 @@
 
 //! Creates or replaces each local file that differs from the snapshot, and sets its attributes.
 
-use super::cursor::{moved_error, Cursor};
+use super::Label;
+use super::cursor::{Cursor, moved_error};
 use super::exposure::Exposure;
 use super::moves::{Held, Moves};
-use super::own::{new_path, remove_if_present, Mirror, NEW, OWN};
+use super::own::{Mirror, NEW, OWN, new_path, remove_if_present};
 use super::state::{History, NewState, Records};
-use super::Label;
 use crate::backup::diff::{Pair, Step, Walk};
 use crate::backup::format::S_IFSOCK;
 use crate::backup::tree::Node;
@@ -28,10 +28,10 @@ use crate::files::escape;
 use crate::files::report::{Failure, Outcome, Progress};
 use crate::files::session::Session;
 use crate::output::show_progress;
-use common::fs::{Attr, InodeNo, IO_MAX, S_IFMT};
+use common::fs::{Attr, IO_MAX, InodeNo, S_IFMT};
 use common::log::reason;
 use common::log_warnx;
-use common::sys::dir::{mknod, Inode};
+use common::sys::dir::{Inode, mknod};
 use common::sys::file::{close, next_data};
 use common::xattr::CAPABILITY;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +40,7 @@ use std::fs::File;
 use std::io;
 use std::io::ErrorKind::{FileTooLarge, InvalidFilename, TooManyLinks};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{symlink, FileExt};
+use std::os::unix::fs::{FileExt, symlink};
 
 struct Update<'a> {
     session: &'a mut Session,

@@ -18,11 +18,11 @@
 //! A file that was renamed is *parked* before that: a link in a temporary directory, to which only
 //! root has access, keeps it until it has its old names again.
 
-use super::decide::{attributes_differ, Decider};
+use super::decide::{Decider, attributes_differ};
 use super::owner::{self, PATIENCE, POLL_INTERVAL, RELEASE_TIMEOUT};
 use super::space::Order;
 use super::steps::{Choices, Origin, Reuse, Step, Steps};
-use super::{quotas_of, Job, Place, Quotas};
+use super::{Job, Place, Quotas, quotas_of};
 use crate::backup::diff::Pair;
 use crate::backup::tree::{Node, Tree};
 use crate::backup::writer::{Entries, Handle, Kind, Metadata, Writer};

@@ -15,7 +15,7 @@
 //! What a restore tells the user: warnings, what it destroys, and advice after a failure.
 
 use super::plan::{Plan, Tally};
-use super::{prefix, Job, Place};
+use super::{Job, Place, prefix};
 use crate::backup::tree::Tree;
 use crate::confirm::{advise, confirm_loss};
 use crate::files::escape;

@@ -14,13 +14,13 @@
 
 //! Finds out who has the data of a file of the snapshot, so that it need not be copied.
 
-use super::{join, prefix, Job};
+use super::{Job, join, prefix};
 use crate::backup::tree::{Node, Tree};
 use crate::files::report::Outcome;
-use crate::files::session::{unexpected_reply, Session};
-use common::fs::{Attr, InodeNo, INLINE_MAX};
+use crate::files::session::{Session, unexpected_reply};
+use common::fs::{Attr, INLINE_MAX, InodeNo};
 use common::msg::{FsOp, FsRep};
-use common::snapshot::{split_ino, BackupOp, DataOwner};
+use common::snapshot::{BackupOp, DataOwner, split_ino};
 use common::transaction::TreePath;
 use std::thread::sleep;
 use std::time::{Duration, Instant};

@@ -14,17 +14,17 @@
 
 //! Sums the steps of a restore: what they allocate, free and destroy.  It changes nothing.
 
-use super::decide::{attributes_differ, Decider};
-use super::quota::{Allocation, Balances, Release, Transfer, GLOBAL};
+use super::decide::{Decider, attributes_differ};
+use super::quota::{Allocation, Balances, GLOBAL, Release, Transfer};
 use super::steps::{Choices, Origin, Reuse, Step, Steps};
-use super::{owner, prefix, quotas_of, status, Job, Place};
+use super::{Job, Place, owner, prefix, quotas_of, status};
 use crate::backup::tree::{Node, Tree};
 use crate::files::escape;
 use crate::files::report::{Failure, Outcome};
 use crate::files::session::Session;
 use common::ctl::margin::Demand;
 use common::ctl::{CtlLock, CtlQuota};
-use common::fs::{InodeNo, BLOCK, INLINE_MAX};
+use common::fs::{BLOCK, INLINE_MAX, InodeNo};
 use common::lock::database_of;
 use common::snapshot::DataOwner;
 use common::transaction::TreePath;

@@ -20,17 +20,17 @@
 //! is absent meanwhile, and other programs can get EDQUOT while the restore uses up the quota.
 
 use super::plan::Plan;
-use super::quota::{covers, Allocation, Balances, Release, Transfer};
-use super::{status, Job};
-use crate::backup::writer::{data_runs, STEPS_MAX};
+use super::quota::{Allocation, Balances, Release, Transfer, covers};
+use super::{Job, status};
+use crate::backup::writer::{STEPS_MAX, data_runs};
 use crate::files::escape;
 use crate::files::reader::Reader;
 use crate::files::report::{Failure, Outcome};
-use crate::files::session::{unexpected_reply, Session};
+use crate::files::session::{Session, unexpected_reply};
 use crate::output::size;
-use common::ctl::margin::Margin;
 use common::ctl::CtlQuota;
-use common::fs::{Attr, InodeNo, NodeId, BLOCK};
+use common::ctl::margin::Margin;
+use common::fs::{Attr, BLOCK, InodeNo, NodeId};
 use common::msg::{FsOp, FsRep};
 use std::collections::{HashMap, HashSet};
 use std::path::Path;

@@ -16,7 +16,7 @@
 //! nothing: its callers sum or execute the steps.
 
 use super::decide::{Decider, Verdict};
-use super::{join, owner, prefix, Job, Place};
+use super::{Job, Place, join, owner, prefix};
 use crate::backup::diff::{self, Pair, Walk};
 use crate::backup::tree::Node;
 use crate::files::report::Outcome;

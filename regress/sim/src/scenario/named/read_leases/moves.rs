@@ -16,19 +16,19 @@
 //! that.  The entry takes longer to reach the holder, so only a read barrier can show it.  Each
 //! barrier applies the whole entry, so each effect needs a move of its own.
 
-use super::{open, open_handle, rename_between, request, timed, Test, FAR, HOSTS, SETTLE_TIME};
+use super::{FAR, HOSTS, SETTLE_TIME, Test, open, open_handle, rename_between, request, timed};
 use crate::client::Client;
 use crate::scenario::fault::Fault::Delay;
 use crate::scenario::fault::{around, one_way};
+use crate::scenario::named::Scenario;
 use crate::scenario::named::caches::add_edited_mount;
 use crate::scenario::named::mounts::call_mount;
-use crate::scenario::named::Scenario;
 use crate::scenario::{ms, secs};
 use crate::workload::{attr_of, create, mkdir, walk};
 use common::fs::{Attr, InodeNo};
 use common::msg::{FsOp, FsRep, LookedUp};
 use common::transaction::{Access, Step, Transaction, TreePath};
-use std::thread::{sleep, JoinHandle};
+use std::thread::{JoinHandle, sleep};
 
 pub const SCENARIOS: &[Scenario] = scenarios![
     far_holder_sees_moved_directory,

@@ -14,11 +14,11 @@
 
 //! The round trips of a web page, while another node changes unrelated files at a slow pace.
 
-use super::{open, rename, rename_between, request, Test, HOSTS, SETTLE_TIME};
+use super::{HOSTS, SETTLE_TIME, Test, open, rename, rename_between, request};
 use crate::client::Error;
 use crate::kernel::{now, sched};
-use crate::scenario::fault::one_way;
 use crate::scenario::fault::Fault::Delay;
+use crate::scenario::fault::one_way;
 use crate::scenario::ms;
 use crate::scenario::named::Scenario;
 use crate::workload::{attr_of, create, mkdir, setattr};
@@ -110,7 +110,9 @@ impl Site {
             for host in hosts {
                 let trips = self.serve_page(host);
                 if trips > 0 {
-                    fail!("round trips: {trips} for a page on host {host}; {leader} leads, {writer} writes");
+                    fail!(
+                        "round trips: {trips} for a page on host {host}; {leader} leads, {writer} writes"
+                    );
                 }
             }
             sleep(ms(250));
