@@ -14,6 +14,7 @@
 
 //! Finds dfsd and the programs of its children.  PATH is never searched for raftd and fused.
 
+use common::sys::process::current_exe;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -50,14 +51,14 @@ pub fn dfsd() -> Option<&'static Path> {
     let find = || {
         let name = env::args_os().next().unwrap_or_default();
         let dirs = env::var_os("PATH");
-        locate(env::current_exe().ok(), &name, dirs.as_deref())
+        locate(current_exe().ok(), &name, dirs.as_deref())
     };
     PATH.get_or_init(find).as_deref()
 }
 
 /// Returns the absolute path of the running program, given the result of `current_exe`, `argv[0]`
-/// and PATH.  OpenBSD knows only `argv[0]`.  If that has no slash, `current_exe` returns it as it
-/// is, or fails with the packaged Rust, so the search of the shell is repeated here.
+/// and PATH.  OpenBSD knows only `argv[0]`.  If that has no slash, `current_exe` fails, so the
+/// search of the shell is repeated here.
 fn locate(exe: Option<PathBuf>, name: &OsStr, dirs: Option<&OsStr>) -> Option<PathBuf> {
     if let Some(exe) = exe.filter(|exe| exe.is_absolute()) {
         return exe.is_file().then_some(exe);

@@ -50,7 +50,7 @@ fn fd_lost() {
         .args(["-f", "-qq", "-o", "/dev/null"])
         .args(["-e", "inject=sendmsg:error=EMFILE:when=3"])
         .args(["-e", "inject=recvmsg:error=EMSGSIZE:when=1"])
-        .arg(std::env::current_exe().unwrap())
+        .arg(common::sys::process::current_exe().unwrap())
         .args(["--exact", "fd_lost"])
         .env(REFUSED, "1")
         .output();

@@ -130,7 +130,7 @@ fn parent() {
 fn spawn(args: &[&str], debug: bool) -> (Pid, Channel) {
     let (ours, theirs) = socket::socketpair().unwrap();
     let args: Vec<&str> = ["child"].iter().chain(args).copied().collect();
-    let exe = std::env::current_exe().unwrap();
+    let exe = common::sys::process::current_exe().unwrap();
     let pid = proc::spawn(&exe, &args, theirs, debug).unwrap();
     (pid, Imsgbuf::new(ours, MAX_IMSGSIZE))
 }
@@ -209,7 +209,7 @@ fn title() {
     if !cfg!(target_os = "linux") {
         return SKIPPED.set(Some("needs /proc"));
     }
-    let exe = std::env::current_exe().unwrap();
+    let exe = common::sys::process::current_exe().unwrap();
     let name = exe.file_name().unwrap().to_string_lossy().into_owned();
     let long = "/mnt/".repeat(100);
     for title in ["raft engine", &long] {
@@ -261,7 +261,7 @@ fn exec_fails() {
 }
 
 fn this_program(arg: &str) -> (Option<i32>, String) {
-    let exe = std::env::current_exe().unwrap();
+    let exe = common::sys::process::current_exe().unwrap();
     let output = Command::new(exe).arg(arg).output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     (output.status.code(), stderr)
@@ -329,7 +329,7 @@ fn repeat() {
 }
 
 fn repeated_lines() {
-    let mut command = Command::new(std::env::current_exe().unwrap());
+    let mut command = Command::new(common::sys::process::current_exe().unwrap());
     command.arg("repeat").stdin(Stdio::piped());
     let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
     let mut stderr = BufReader::with_capacity(1, child.stderr.take().unwrap());

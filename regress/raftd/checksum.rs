@@ -96,7 +96,7 @@ fn checksums_that_cannot_be_read() {
         let mut strace = Process::new("strace");
         strace.arg("-fqqP").arg(&sums).arg("-o").arg(&trace);
         strace.args(["-e", &format!("inject={call}:error=EIO:when=1")]);
-        strace.arg(std::env::current_exe().unwrap());
+        strace.arg(common::sys::process::current_exe().unwrap());
         strace.args(["--exact", "checksum::change"]);
         strace.env("DFSD_REGRESS_CHANGE", n.to_string());
         let done = strace.env("DFSD_REGRESS_DIR", &dir).output().unwrap();
@@ -184,7 +184,7 @@ fn markers_are_synced_before_a_missing_file_becomes_a_hole() {
     let mut strace = Process::new("strace");
     strace.arg("-fqqyo").arg(&trace);
     strace.args(["-e", "trace=pwrite64,fdatasync,fsync,syncfs,ftruncate"]);
-    strace.arg(std::env::current_exe().unwrap());
+    strace.arg(common::sys::process::current_exe().unwrap());
     strace.args(["--exact", "checksum::recreate"]);
     let done = strace.env("DFSD_REGRESS_RECREATE", &dir).output().unwrap();
     assert!(done.status.success(), "{done:?}");

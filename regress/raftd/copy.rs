@@ -125,7 +125,7 @@ fn traced_replay(dir: &Path, paths: &[&Path], kill: Option<(&str, u32)>) -> Stri
     if let Some((call, nth)) = kill {
         strace.args(["-e", &format!("inject={call}:signal=KILL:when={nth}")]);
     }
-    strace.arg(std::env::current_exe().unwrap());
+    strace.arg(common::sys::process::current_exe().unwrap());
     strace.args(["--exact", "copy::replay"]);
     let done = strace.env("DFSD_REGRESS_COPY", dir).output().unwrap();
     assert_eq!(done.status.success(), kill.is_none(), "{kill:?}: {done:?}");

@@ -45,7 +45,7 @@ fn is_killed(test: &str, dir: &Path, call: &str, when: u32) -> bool {
     let mut strace = Process::new("strace");
     strace.args(["-f", "-qq", "-o", "/dev/null"]);
     strace.args(["-e", &format!("trace={call}"), "-e", &inject]);
-    strace.arg(std::env::current_exe().unwrap());
+    strace.arg(common::sys::process::current_exe().unwrap());
     strace.args(["--exact", test]);
     let done = strace.env("DFSD_REGRESS_START", dir).output().unwrap();
     let is_killed = done.status.signal() == Some(9);

@@ -605,7 +605,7 @@ fn an_unreadable_last_page_is_not_a_torn_tail() {
     let mut strace = Process::new("strace");
     strace.arg("-fqqP").arg(&segment).arg("-o").arg(&trace);
     strace.args(["-e", "trace=pread64", "-e", &inject]);
-    strace.arg(std::env::current_exe().unwrap());
+    strace.arg(common::sys::process::current_exe().unwrap());
     strace.args(["--exact", "salvage::run"]);
     let done = strace.env("DFSD_REGRESS_START", &dir).output().unwrap();
     assert!(done.status.success(), "{done:?}");

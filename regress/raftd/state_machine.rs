@@ -696,7 +696,7 @@ struct Victim(std::process::Child);
 
 impl Victim {
     fn spawn(dir: &Path) -> Victim {
-        let child = Process::new(std::env::current_exe().unwrap())
+        let child = Process::new(common::sys::process::current_exe().unwrap())
             .args(["--exact", "child", "--nocapture"])
             .env("DFSD_REGRESS_DIR", dir)
             .stdout(Stdio::piped())

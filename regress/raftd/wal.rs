@@ -1097,7 +1097,7 @@ fn segments_may_exceed_the_open_file_limit() {
     let dir = Dir::new("few");
     let output = std::process::Command::new("sh")
         .args(["-c", "ulimit -n 48 && exec \"$0\" --exact many_segments"])
-        .arg(std::env::current_exe().unwrap())
+        .arg(common::sys::process::current_exe().unwrap())
         .env(FEW, &dir.0)
         .output()
         .unwrap();
@@ -1185,7 +1185,7 @@ fn kill_again_and_again(wal: &Path, full: bool) {
     let mut acked = None;
     let mut purged = None;
     for round in 0..15u64 {
-        let mut child = std::process::Command::new(std::env::current_exe().unwrap())
+        let mut child = std::process::Command::new(common::sys::process::current_exe().unwrap())
             .args(["child", "--exact", "--nocapture"])
             .env(CHILD, wal)
             .envs(full.then_some((FULL, "")))

@@ -28,7 +28,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// A child's channel to its parent.
 const CHANNEL_FD: RawFd = 3;
@@ -146,6 +146,19 @@ pub fn exec(
     };
     let Err(e) = try_exec();
     e
+}
+
+/// Returns the path of the running program.  OpenBSD knows only `argv[0]`, so there this fails if
+/// that has no slash.  `std::env::current_exe` of Rust 1.100 panics there, unless the length of the
+/// command line is a multiple of 8.
+pub fn current_exe() -> io::Result<PathBuf> {
+    if !cfg!(target_os = "openbsd") {
+        return std::env::current_exe();
+    }
+    match std::env::args_os().next() {
+        Some(name) if name.as_bytes().contains(&b'/') => std::fs::canonicalize(name),
+        _ => Err(io::ErrorKind::NotFound.into()),
+    }
 }
 
 /// Returns a descriptor that `exec` has kept open, set to close-on-exec.  Fails if it has that flag

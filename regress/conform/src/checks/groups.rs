@@ -82,7 +82,7 @@ pub fn child(args: &[String]) -> Result<ExitCode> {
 
 /// The child starts in `dir` as root, so the user needs no access to the path.
 fn as_user(dir: &Path, call: &str, name: &str, group: u32, expected: Option<Errno>) -> Result {
-    let program = std::env::current_exe().during("find this program")?;
+    let program = common::sys::process::current_exe().during("find this program")?;
     let mut command = Command::new(program);
     command
         .args([CHILD, call, name, &group.to_string()])
