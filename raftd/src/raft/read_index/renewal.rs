@@ -48,12 +48,13 @@ impl ReadIndex {
     }
 
     /// Waits until the next request for a lease: a heartbeat if this node has read recently, and
-    /// otherwise until a lease is wanted.  The first pause limits the rate of requests.
+    /// otherwise until a lease is wanted.  The pause limits the rate of requests.  Before a tick, it
+    /// would skip every second heartbeat.
     async fn until_due(&self) {
-        sleep(RETRY).await;
         if self.held_lease().wants_contents() {
             tick(HEARTBEAT).await;
         } else {
+            sleep(RETRY).await;
             self.held_lease().wanted.notified().await;
         }
     }

@@ -50,6 +50,7 @@ const SAMPLES: usize = 3;
 
 pub const SCENARIOS: &[Scenario] = scenarios![
     round_trips_of_opens,
+    lease_outlasts_slow_renewals,
     round_trips_of_changes,
     round_trips_of_repeated_changes,
     slow_changes_keep_own_lease,
@@ -321,6 +322,24 @@ fn round_trips_of_opens() {
         is_over.store(true, Relaxed);
         writing.join().unwrap();
     });
+}
+
+/// A read lease has no gaps while its renewals take longer than the leader has measured.
+fn lease_outlasts_slow_renewals() {
+    let test = Test::new();
+    let [_, reader, writer] = test.hosts();
+    test.add_file(writer, "file");
+    sched::disable_preemption();
+    test.time_open(reader, Kernel::Linux, "file");
+    sleep(SETTLE_TIME);
+    let rtt = ms(40);
+    test.cluster.inject(Delay(one_way(&HOSTS, &HOSTS), rtt / 2));
+    for _ in 0..100 {
+        let sample = test.time_open(reader, Kernel::Linux, "file");
+        check_trips("open", rtt, &[sample], 0);
+        sleep(ms(10));
+    }
+    test.cluster.finish();
 }
 
 /// A change takes only the round trip of its early commit.
