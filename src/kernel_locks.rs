@@ -67,7 +67,7 @@
 //! | | | accept4 connect getpeereid getsockopt kevent kqueue listen pipe2 poll setsockopt shutdown socket socketpair |
 //! | | | recv recvfrom recvmsg send sendmsg sendto dl_iterate_phdr dladdr fflush fprintf fwrite openlog syslog |
 //! | has no descriptor in a mount | fused, raftd | close closedir dirfd dup dup2 fchflags fcntl fdatasync fdopendir flock fstat fstatfs fstatvfs |
-//! | | | fsync ftruncate ioctl lseek pread pwrite pwritev read readdir_r readv write writev |
+//! | | | fsync ftruncate ioctl lseek pread pwrite pwritev read readdir readv write writev |
 //! | stays in the chroot once confined | fused, raftd | getcwd lstat mkdir open openat opendir realpath rename rmdir sem_unlink stat statvfs unlink unlinkat |
 //! | asks only for the page size and the processors | fused, raftd | sysconf |
 //! | needs a lock only before the process is confined | fused, raftd | _csu_finish chdir chroot getpwnam_r setgroups setresgid setresuid setrlimit tzset |

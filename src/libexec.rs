@@ -118,7 +118,7 @@ mod tests {
         let bare = Path::new("dfsd");
         let dirs = ["missing", "directory", "text", "first", "second"].map(|dir| top.join(dir));
 
-        // These are the results of OpenBSD's packaged Rust and of the original.
+        // A relative result counts as a failure.
         for exe in [None, Some(bare)] {
             assert_eq!(search(exe, bare, &dirs).as_ref(), Some(&first));
             assert_eq!(search(exe, bare, &dirs[..3]), None);

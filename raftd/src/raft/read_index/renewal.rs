@@ -48,8 +48,8 @@ impl ReadIndex {
     }
 
     /// Waits until the next request for a lease: a heartbeat if this node has read recently, and
-    /// otherwise until a lease is wanted.  The pause limits the rate of requests.  Before a tick, it
-    /// would skip every second heartbeat.
+    /// otherwise until a lease is wanted.  The pause limits the rate of requests on demand.  `tick`
+    /// needs none, since it waits for at least half a heartbeat.
     async fn until_due(&self) {
         if self.held_lease().wants_contents() {
             tick(HEARTBEAT).await;

@@ -324,7 +324,7 @@ fn round_trips_of_opens() {
     });
 }
 
-/// A read lease has no gaps while its renewals take longer than the leader has measured.
+/// A read lease has no gaps if its renewals take 40 ms longer than the leader has measured.
 fn lease_outlasts_slow_renewals() {
     let test = Test::new();
     let [_, reader, writer] = test.hosts();
