@@ -201,6 +201,8 @@ fn make(dir: &Path, cluster: &str, node: NodeId) -> Result<(), StoreError> {
     let mut file = File::create(&new).map_err(at(&new))?;
     file.write_all(identity.to_string().as_bytes())
         .map_err(at(&new))?;
+    // If fsck(8) discarded this file and kept a later one, the directory would look foreign.
+    file::inodes::register(dir).map_err(at(dir))?;
     file.persist_all().map_err(at(&new))?;
     file::sync_dir(dir).map_err(at(dir))?;
     for part in PARTS {

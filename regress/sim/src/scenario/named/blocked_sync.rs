@@ -18,6 +18,7 @@
 use super::Scenario;
 use super::test_file::{BYTE, OFFSET, TestFile, await_that, call, data_directory, schedule_resync};
 use crate::client::Client;
+use crate::host::Host;
 use crate::kernel::inodes::block_sync;
 use crate::kernel::{disk, process};
 use crate::scenario::cluster::Cluster;
@@ -55,6 +56,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     second_resync_during_blocked_sync,
     log_rebuild_during_blocked_sync,
     full_journal_during_blocked_sync,
+    first_start_during_blocked_sync,
 ];
 
 /// Apply makes more copies for a snapshot than there are spare files.  They survive power losses,
@@ -82,6 +84,22 @@ fn copies_during_blocked_sync() {
         .iter()
         .for_each(|file| expect_in_snapshot(&cluster, file.ino));
     cluster.finish();
+}
+
+/// A node starts after a power loss in its first start, whichever new files fsck(8) has discarded.
+fn first_start_during_blocked_sync() {
+    let host = Host::new(1);
+    for _ in 0..20 {
+        host.wipe();
+        block_sync(1, true);
+        host.start();
+        sleep(secs(1));
+        host.power_off();
+        block_sync(1, false);
+        host.start();
+        await_that("second start", || host.is_ready());
+        host.stop();
+    }
 }
 
 pub(super) fn take_snapshot(cluster: &Cluster) {
