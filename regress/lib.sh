@@ -83,16 +83,9 @@ find_cargo() {
 
 # Sets RUST_SOURCE, where the source of the library of cargo's rustc is, if it
 # is there.
-rust_source() {
+find_rust_source() {
 	RUST_SOURCE=$(rustc --print sysroot)/lib/rustlib/src/rust/library
 	[ -e "$RUST_SOURCE/std/Cargo.toml" ]
-}
-
-# The same, if need be with the system's Rust instead of the one found first.
-find_rust_source() {
-	rust_source && return
-	CARGO=/usr/bin/cargo
-	find_cargo && rust_source
 }
 
 # Sets ZIG, the C compiler for OpenBSD that setup brings, if it is there.
