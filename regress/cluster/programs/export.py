@@ -191,8 +191,16 @@ with contextlib.ExitStack() as cleanup:
 # The progress line.
 terminal, line = pty.openpty()
 process = subprocess.Popen(command(1, "export", "/odd/huge"), stdout=subprocess.PIPE, stderr=line)
-eventually(lambda: process.stdout.read(MIB) and select.select([terminal], [], [], 0)[0])
-check(re.search(b"/odd/huge: .*/s", os.read(terminal, 999)))
+shown = bytearray()
+
+def has_progress():
+    """A read from a terminal may return only a part of the line."""
+    check(process.stdout.read(MIB), "the export has ended", shown)
+    if select.select([terminal], [], [], 0)[0]:
+        shown.extend(os.read(terminal, 4096))
+    return re.search(b"/odd/huge: .*/s", shown)
+
+eventually(has_progress, shown)
 process.kill()
 process.wait()
 
