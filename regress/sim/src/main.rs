@@ -124,7 +124,7 @@ fn simulate(seed: u64, (name, scenario): Scenario) -> ! {
 
     random::set_seed(seed);
     let is_openbsd = random::chance(0.3);
-    let mut overrides = tuning::draw(is_openbsd);
+    let mut overrides = tuning::draw(is_openbsd, named::needs_indirect_writes(name));
     let is_small = name == SMALL_DISKS || named::needs_small_disks(name);
     if is_small || name == runner::RANDOM && random::chance(0.35) {
         tuning::scale_down(&mut overrides);

@@ -30,7 +30,7 @@ const DIVISOR: u64 = 256;
 
 static SMALLEST_DISK: OnceLock<Space> = OnceLock::new();
 
-pub fn draw(is_openbsd: bool) -> Overrides {
+pub fn draw(is_openbsd: bool, needs_indirect_writes: bool) -> Overrides {
     let mut values = vec![
         (SegmentBytes, *pick(&[96 << 10, 128 << 10, 256 << 10])),
         (MapGrowthBytes, *pick(&[64 << 10, 256 << 10])),
@@ -48,7 +48,7 @@ pub fn draw(is_openbsd: bool) -> Overrides {
     for (tunable, least, most) in optional {
         values.extend(chance(0.5).then(|| (tunable, log_uniform(least, most))));
     }
-    if chance(0.4) {
+    if chance(0.4) || needs_indirect_writes {
         values.extend([(IndirectWriteMin, 8 << 10), (IndirectGroupMin, 8 << 10)]);
     }
     set_dead_after(log_uniform(3, 20));

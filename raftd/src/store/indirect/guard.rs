@@ -231,18 +231,22 @@ impl FileGuard<'_> {
     /// cleanup.
     pub fn begin_sweep(&self) -> bool {
         let mut state = self.indirect.state.lock();
-        let idle = state.marked.get_mut(&self.ino).filter(|m| m.is_idle());
-        idle.map(|marked| marked.ranges.clear()).is_some()
+        let Some(marked) = state.marked.get_mut(&self.ino).filter(|m| m.is_idle()) else {
+            return false;
+        };
+        marked.ranges.clear();
+        marked.is_swept = true;
+        true
     }
 
     /// Removes the marker which says that the file may be longer than its inode, unless the log has
-    /// written to the file since `begin_sweep`.  The file must have been durably truncated.
+    /// opened the file since `begin_sweep`.  The file must have been durably truncated.
     pub fn end_sweep(&self) -> io::Result<()> {
         let mut state = self.indirect.state.lock();
         if state
             .marked
             .get(&self.ino)
-            .is_some_and(|marked| !marked.ranges.is_empty())
+            .is_some_and(|marked| !marked.is_swept)
         {
             return Ok(());
         }
@@ -261,4 +265,31 @@ fn file_contains(file: &File, offset: u64, bytes: &[u8]) -> bool {
         buf.truncate(part.len());
         file.read_exact_at(&mut buf, at).is_ok() && buf == part
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The log may create the backing file again and then write no range, which a later sweep
+    /// must find.
+    #[test]
+    fn a_sweep_keeps_a_marker_that_the_log_has_used_meanwhile() {
+        let dir = crate::store::test_dir("sweep-marker");
+        fs::create_dir_all(dir.join("01")).unwrap();
+        File::create(dir.join("01/1")).unwrap();
+        let indirect = IndirectWrites::new(&dir, &dir);
+        let ino = InodeNo(1);
+        indirect.mark(ino).unwrap();
+        for is_used in [true, false] {
+            assert!(indirect.lock_file(ino).begin_sweep());
+            if is_used {
+                indirect.mark(ino).unwrap();
+            }
+            indirect.lock_file(ino).end_sweep().unwrap();
+            assert_eq!(indirect.is_marked(ino), is_used);
+            assert_eq!(indirect.mark_path(ino).exists(), is_used);
+        }
+        fs::remove_dir_all(dir).unwrap();
+    }
 }

@@ -28,8 +28,9 @@
 //! These rules keep it safe; guard.rs enforces the last two.
 //!
 //! 1. A range consists of whole blocks, and is written only beyond the end of its file.
-//! 2. The marker and the backing file's name are durable before the range, and the range before its
-//!    record.  A crash in between leaves only unused bytes beyond the end of a marked file.
+//! 2. The marker is durable before the log creates the backing file, both names before the range,
+//!    and the range before its record.  A crash in between leaves only a marked file without an
+//!    inode, or unused bytes beyond the end of a marked file.
 //! 3. While the durable log or a reader refers to a range, its bytes change only after a copy is
 //!    durable.  Replay and lagging peers need them.
 //! 4. Bytes beyond the inode's size are not file data.  They are never served, and are zeroed when
@@ -50,7 +51,7 @@ use crate::env::clock::Instant;
 use crate::env::file::fs::{self, File};
 use crate::env::file::inodes::{self, Ticket};
 use crate::env::file::{Durable, FileExt, sync_dir};
-use crate::env::tuning::{Tunable, scaled};
+use crate::env::tuning::{Tunable, orders_allocation, scaled};
 use crate::util::{Condvar, Mutex};
 use common::fs::{BLOCK, InodeNo};
 use common::log_debug;
@@ -119,12 +120,13 @@ struct IndirectState {
 
 #[derive(Default)]
 struct MarkedFile {
-    /// Empty only if there has been no indirect write since the start or the last sweep.
     ranges: Vec<(Range<u64>, Weak<IndirectRange>)>,
     /// The marker and the backing file's name are known to be durable.
     is_durable: bool,
     /// The registration of their inodes, which `is_durable` needs.
     ticket: Option<Ticket>,
+    /// A sweep has begun, and the log has not opened the backing file since.
+    is_swept: bool,
 }
 
 impl MarkedFile {
@@ -243,11 +245,15 @@ impl IndirectWrites {
             log_debug!("inode {ino}: indirect write skipped: {e}");
             Ok(Vec::new())
         };
-        let (file, dirs) = match self.mark(ino) {
+        match self.mark(ino) {
+            Ok(dir) => dir.iter().try_for_each(File::persist_all)?,
+            Err(e) => return refused(e),
+        }
+        let (file, dir) = match self.open_marked(ino) {
             Ok(opened) => opened,
             Err(e) => return refused(e),
         };
-        dirs.iter().try_for_each(File::persist_all)?;
+        dir.iter().try_for_each(File::persist_all)?;
         self.state.lock().marked.entry(ino).or_default().is_durable = true;
         // Check again, now that the file is locked.
         let eligible = appends.iter().zip(self.eligible_appends(ino, appends));
@@ -296,22 +302,35 @@ impl IndirectWrites {
         eligible_appends
     }
 
-    /// Opens the backing file for an indirect write.  The first time, creates it and the marker
-    /// which says that it may be longer than its inode, and returns their directories to be synced.
-    fn mark(&self, ino: InodeNo) -> io::Result<(File, Vec<File>)> {
-        let path = self.path(ino);
-        let mut dirs = Vec::new();
-        let is_durable = self.state.lock().marked.entry(ino).or_default().is_durable;
-        if !is_durable {
-            File::create(self.mark_path(ino))?;
-            dirs.push(File::open(&self.wal)?);
-            dirs.push(File::open(path.parent().unwrap_or(&path))?);
+    /// Marks the backing file as possibly longer than its inode.  If the marker is not durable yet,
+    /// returns its directory to be synced.
+    fn mark(&self, ino: InodeNo) -> io::Result<Option<File>> {
+        let mut state = self.state.lock();
+        let marked = state.marked.entry(ino).or_default();
+        marked.is_swept = false;
+        if marked.is_durable {
+            return Ok(None);
         }
-        let file = File::options().write(true).create(!is_durable).open(path)?;
-        if !is_durable && !self.is_registered(ino)? {
+        drop(state);
+        File::create(self.mark_path(ino))?;
+        // OpenBSD's fsck(8) may discard the marker and keep a new backing file.
+        if !orders_allocation() && !self.path(ino).try_exists()? {
+            return Err(io::Error::other("waiting for apply to create the file"));
+        }
+        if !self.is_registered(ino)? {
             return Err(io::Error::other("waiting for sync(2)"));
         }
-        Ok((file, dirs))
+        File::open(&self.wal).map(Some)
+    }
+
+    /// Opens or creates the backing file once its marker is synced.  If the file's name is not
+    /// durable yet, also returns its directory to be synced.
+    fn open_marked(&self, ino: InodeNo) -> io::Result<(File, Option<File>)> {
+        let path = self.path(ino);
+        let is_durable = self.state.lock().marked.entry(ino).or_default().is_durable;
+        let dir = (!is_durable).then(|| File::open(path.parent().unwrap_or(&path)));
+        let file = File::options().write(true).create(!is_durable).open(path)?;
+        Ok((file, dir.transpose()?))
     }
 
     /// Whether the backing file and its marker would survive OpenBSD's fsck(8), which takes a

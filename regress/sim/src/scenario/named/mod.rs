@@ -33,6 +33,7 @@ mod early_commit;
 mod fencing;
 mod full_log;
 mod group_commit;
+mod indirect;
 mod leadership;
 mod locks;
 mod members;
@@ -71,6 +72,7 @@ pub fn all() -> Vec<Scenario> {
         shared_disk::SCENARIOS,
         blocked_sync::SCENARIOS,
         blocks::SCENARIOS,
+        indirect::SCENARIOS,
         queues::SCENARIOS,
         resync::SCENARIOS,
         snapshots::SCENARIOS,
@@ -87,6 +89,11 @@ pub fn needs_small_disks(name: &str) -> bool {
 /// raftd measures the uncommitted part of its log in that cache.
 pub fn needs_whole_log_cache(name: &str) -> bool {
     name == "early_commit_behind_backlog"
+}
+
+/// Only some seeds make the writes of the simulator's clients indirect.
+pub fn needs_indirect_writes(name: &str) -> bool {
+    indirect::SCENARIOS.iter().any(|named| named.0 == name)
 }
 
 /// No faults; measures the speed of the simulator.
