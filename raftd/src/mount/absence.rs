@@ -24,6 +24,7 @@ use crate::util::Mutex;
 use common::fs::{FsError, InodeNo};
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -40,6 +41,8 @@ pub(super) struct Absence {
     pub must_report: Notify,
     /// The orphans that the leader may release in this node's name.  Here they may still be linked.
     pub given_up: Mutex<HashSet<InodeNo>>,
+    /// This node stops and keeps no unlinked file, so no dfsctl may have a file open.
+    pub is_final: AtomicBool,
 }
 
 impl Mounts {
@@ -59,11 +62,14 @@ impl Mounts {
         }
     }
 
-    /// When raftd stops: records its session as absent, so that no unlinked file is kept for it.
-    /// Does nothing without a quorum, or if a mount outlasts raftd, as in dfsctl restart.
+    /// When raftd stops: disconnects each dfsctl, and records this node's session as absent, so
+    /// that no unlinked file is kept for it.  Does nothing without a quorum, or if a mount outlasts
+    /// raftd, as in dfsctl restart.
     pub async fn report_stop(&self) {
         let may_release = self.live.lock().is_empty() && *self.quorum.borrow();
         if let Some(session) = self.proposer.session().filter(|_| may_release) {
+            self.absence.is_final.store(true, Ordering::SeqCst);
+            self.all().iter().for_each(|client| client.shutdown());
             let commit = self.proposer.commit(Op::Absent { session }, STOP_TIMEOUT);
             // Best effort: after a failure, the files are only freed later.
             let _ = timeout(STOP_TIMEOUT, commit).await;

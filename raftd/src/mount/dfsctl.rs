@@ -78,6 +78,10 @@ impl Mounts {
         let mut conf = Mount::new(MountId(FIRST_ID | number as u32), "dfsctl".into());
         conf.noatime = true;
         let client = self.add_client(conf, [channel.clone(), channel], Peer::Dfsctl(slot));
+        // `report_stop` sets this before it reads the table, so one of the two sees the other.
+        if self.absence.is_final.load(Ordering::SeqCst) {
+            client.shutdown();
+        }
         // As the bulk channel, because that keeps the order of all mutations.
         client.start(ChannelKind::Bulk, reader)
     }

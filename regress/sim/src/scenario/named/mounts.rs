@@ -19,6 +19,7 @@ use super::test_file::{OFFSET, TestFile, call, suspend_read_leases};
 use crate::client::{Client, Error, Reply};
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::Fault::*;
+use crate::scenario::fault::Outage::StopCommand;
 use crate::scenario::fault::around;
 use crate::scenario::formation::Layout;
 use crate::scenario::node::Node;
@@ -26,7 +27,7 @@ use crate::scenario::{ms, secs};
 use crate::workload::{WARM_UP, attr_of, create, mkdir, setattr, walk};
 use common::ctl::CtlReq;
 use common::fs::{BLOCK, FsError, InodeNo, KillPriv};
-use common::msg::FsOp;
+use common::msg::{FsOp, LookedUp};
 use std::sync::Arc;
 use std::thread::{scope, sleep};
 
@@ -41,6 +42,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     stalled_delegation_holder,
     read_during_slow_apply,
     read_before_new_version,
+    dfsctl_during_stop,
 ];
 
 pub fn call_mount(mount: &Arc<Client>, op: FsOp) -> Reply {
@@ -336,4 +338,60 @@ fn read_before_new_version() {
     }
     reader.join().unwrap().expect("read");
     cluster.finish();
+}
+
+/// A stopping node gives up its unlinked files, so it must no longer serve a dfsctl: neither one
+/// that has a file open, nor one that starts during the stop.
+fn dfsctl_during_stop() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let copied = TestFile::create(&cluster, "copied");
+    let leader = cluster.node(cluster.leader());
+    let take = CtlReq::TakeSnapshot("backup".into());
+    cluster.retry("snapshot", || leader.command(take.clone()));
+    let ino = TestFile::create(&cluster, "file").ino;
+    let follower = cluster.node(leader.index() % 3 + 1);
+    let host = follower.host.clone();
+    let reader = follower.host.spawn("reader", move || {
+        Client::with_dfsctl(&host, secs(30), |client| read_until_error(client, ino))
+    });
+    sleep(ms(100));
+    suspend_read_leases(&cluster);
+    // A snapshot copy stalls apply.  The follower later applies its absence and the removal
+    // together, while a read waits.
+    let full = cluster.inject(FullDisk(follower.index(), 0));
+    let truncate = setattr(copied.ino, Some(OFFSET));
+    call(&cluster, leader.index(), truncate, Vec::new()).expect("truncate");
+    sleep(ms(300));
+    let outage = cluster.inject(Down(follower.index(), StopCommand));
+    sleep(ms(100));
+    let late = call(&cluster, follower.index(), FsOp::Statfs, Vec::new());
+    let unlink = FsOp::Unlink {
+        parent: InodeNo::ROOT,
+        name: "file".into(),
+    };
+    call(&cluster, leader.index(), unlink, Vec::new()).expect("unlink");
+    cluster.heal(full);
+    if let Err(Error::Fs(e)) = reader.join().unwrap() {
+        fail!("stop: read of an open file: {e}");
+    }
+    if late.is_ok() {
+        fail!("stop: a new dfsctl was served");
+    }
+    cluster.heal(outage);
+    cluster.finish();
+}
+
+fn read_until_error(client: &Client, ino: InodeNo) -> Result<(), Error> {
+    let open = FsOp::Open {
+        ino,
+        write: false,
+        looked_up: LookedUp::Unpinned,
+    };
+    client.wait(client.start(open)).expect("open");
+    loop {
+        let offset = OFFSET;
+        let size = BLOCK as u32;
+        client.wait(client.start(FsOp::Read { ino, offset, size }))?;
+        sleep(ms(1));
+    }
 }
