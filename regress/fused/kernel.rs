@@ -51,7 +51,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub const IN_HEADER: usize = 40;
 const OUT_HEADER: usize = 16;
-const INIT: u32 = 26;
+pub const INIT: u32 = 26;
 /// OpenBSD's ERESTART, after which the kernel repeats the system call.
 const RESTART: i32 = -1;
 /// How the simulation reports that.

@@ -35,6 +35,7 @@ mod early;
 mod faults;
 mod grants;
 mod groups;
+mod init;
 mod kernel;
 mod malformed;
 mod mapped;
