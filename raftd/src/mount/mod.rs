@@ -30,7 +30,6 @@
 //! | `dfsctl` | dfsctl as a client without a kernel; transactions |
 //! | `request`, `prospect` | routes each request, once this node may serve it; whether it waits for that |
 //! | `read`, `read_lease` | read-only requests; the lease that spares fused some of them |
-//! | `read_point` | the log index of a reply |
 //! | `cache_lease` | names and permissions that a kernel may cache, and for how long |
 //! | `gates` | recalls them from a kernel that keeps them beyond the lease |
 //! | `file_data`, `backpressure` | readers and writers of a file whose queue lags |
@@ -84,7 +83,6 @@ mod pending;
 pub mod prospect;
 mod read;
 mod read_lease;
-mod read_point;
 mod request;
 mod resume;
 mod session;

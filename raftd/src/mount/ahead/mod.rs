@@ -20,6 +20,8 @@
 //! | --- | --- | --- |
 //! | `try_speculate` | for each mutation | returns false |
 //! | `check_publishes` | before a mutation is proposed | succeeds |
+//! | `read_point` | before a read | gives the applied index; `is_latest` is false |
+//! | `order_lock` | before a reply with attributes | takes no lock |
 //! | `serve_sync_ahead` | for close(2) and fsync(2) | is not called |
 //! | `inherit_losses`, `report_earlier_losses` | after a restart of raftd or fused | do nothing |
 //! | `track_delegations` | by node/, for each applied entry | recalls delegations that block it |
@@ -31,12 +33,14 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `speculate` | predicts the result of a mutation, and acknowledges it |
+//! | `read_point` | the log index and the order of replies to reads |
 //! | `sync` | close(2) and fsync(2) |
 //! | `loss` | reports acknowledged mutations that cannot be committed |
 //! | session/delegation/ | acquires, returns and recalls write delegations |
 //! | raft/proposer/ahead.rs | keeps acknowledged mutations until their commit |
 
 mod loss;
+mod read_point;
 mod speculate;
 mod sync;
 
@@ -93,16 +97,8 @@ impl Ahead {
         self.delegations.is_enabled()
     }
 
-    pub(super) fn has_delegation(&self) -> bool {
-        self.delegations.current().is_some()
-    }
-
-    /// This node's delegation, if reads now see the predicted results of all pending mutations.
-    pub(super) fn active_delegation(&self) -> Option<Arc<Delegation>> {
-        self.delegations.speculative()
-    }
-
-    /// Whether there is an `active_delegation`.
+    /// Whether this node has a delegation, and reads see the predicted results of all pending
+    /// mutations.
     pub(super) fn is_speculating(&self) -> bool {
         self.delegations.is_speculating()
     }

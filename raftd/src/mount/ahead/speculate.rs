@@ -14,7 +14,7 @@
 
 //! Mutations that are acknowledged before their commit, under a write delegation.
 //!
-//! Their replies are sent under the proposer's order lock, like those to reads (mount/read_point.rs).
+//! Their replies are sent under the proposer's order lock, like those to reads (read_point.rs).
 
 use crate::env::clock::{Instant, timeout_at};
 use crate::fs::delegation::SPECULATIVE_MAX;

@@ -18,14 +18,14 @@
 //! All replies about those carry the same index until the next entry is applied.  They are sent
 //! under the proposer's order lock, so that a newer one is never overtaken.
 
-use super::Client;
 use crate::fs::Delegation;
 use crate::fs::inode_set::InodeSet;
+use crate::mount::Client;
 use crate::util::MutexGuard;
 use std::sync::Arc;
 
 /// The applied index and the delegation of this node, at one moment.
-pub(super) struct ReadPoint {
+pub(in crate::mount) struct ReadPoint {
     applied: u64,
     delegation: Option<Arc<Delegation>>,
 }
@@ -48,17 +48,17 @@ impl Client {
     /// Takes the proposer's order lock if this node has a write delegation.  Replies about
     /// delegated inodes share one log index, so only this lock keeps an older one from following a
     /// newer one.
-    pub(super) fn order_lock(&self) -> Option<MutexGuard<'_, u64>> {
-        let is_delegated = self.mounts.ahead.has_delegation();
+    pub(in crate::mount) fn order_lock(&self) -> Option<MutexGuard<'_, u64>> {
+        let is_delegated = self.mounts.ahead.delegations.current().is_some();
         is_delegated.then(|| self.mounts.proposer.order())
     }
 
     /// Captures the applied index and this node's write delegation, to stamp a reply with.  Call it
     /// before reading the state, which may then be newer than the index, never older.
-    pub(super) fn read_point(&self) -> ReadPoint {
+    pub(in crate::mount) fn read_point(&self) -> ReadPoint {
         ReadPoint {
             applied: self.applied(),
-            delegation: self.mounts.ahead.active_delegation(),
+            delegation: self.mounts.ahead.delegations.speculative(),
         }
     }
 }
