@@ -235,18 +235,18 @@ impl FileGuard<'_> {
             return false;
         };
         marked.ranges.clear();
-        marked.is_swept = true;
+        marked.is_sweeping = true;
         true
     }
 
     /// Removes the marker which says that the file may be longer than its inode, unless the log has
-    /// opened the file since `begin_sweep`.  The file must have been durably truncated.
+    /// marked the file again since `begin_sweep`.  The file must have been durably truncated.
     pub fn end_sweep(&self) -> io::Result<()> {
         let mut state = self.indirect.state.lock();
         if state
             .marked
             .get(&self.ino)
-            .is_some_and(|marked| !marked.is_swept)
+            .is_some_and(|marked| !marked.is_sweeping)
         {
             return Ok(());
         }
@@ -271,8 +271,8 @@ fn file_contains(file: &File, offset: u64, bytes: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    /// The log may create the backing file again and then write no range, which a later sweep
-    /// must find.
+    /// The log may create the backing file again and then write no range.  A later sweep must
+    /// find that file.
     #[test]
     fn a_sweep_keeps_a_marker_that_the_log_has_used_meanwhile() {
         let dir = crate::store::test_dir("sweep-marker");

@@ -125,8 +125,8 @@ struct MarkedFile {
     is_durable: bool,
     /// The registration of their inodes, which `is_durable` needs.
     ticket: Option<Ticket>,
-    /// A sweep has begun, and the log has not opened the backing file since.
-    is_swept: bool,
+    /// A sweep has begun, and the log has not marked the file again since.
+    is_sweeping: bool,
 }
 
 impl MarkedFile {
@@ -307,7 +307,7 @@ impl IndirectWrites {
     fn mark(&self, ino: InodeNo) -> io::Result<Option<File>> {
         let mut state = self.state.lock();
         let marked = state.marked.entry(ino).or_default();
-        marked.is_swept = false;
+        marked.is_sweeping = false;
         if marked.is_durable {
             return Ok(None);
         }

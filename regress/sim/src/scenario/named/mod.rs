@@ -91,7 +91,7 @@ pub fn needs_whole_log_cache(name: &str) -> bool {
     name == "early_commit_behind_backlog"
 }
 
-/// Only some seeds make the writes of the simulator's clients indirect.
+/// Whether the scenario needs indirect writes, which otherwise only some seeds have.
 pub fn needs_indirect_writes(name: &str) -> bool {
     indirect::SCENARIOS.iter().any(|named| named.0 == name)
 }
