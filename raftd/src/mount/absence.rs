@@ -42,7 +42,7 @@ pub(super) struct Absence {
     /// The orphans that the leader may release in this node's name.  Here they may still be linked.
     pub given_up: Mutex<HashSet<InodeNo>>,
     /// This node stops and keeps no unlinked file, so no dfsctl may have a file open.
-    pub is_final: AtomicBool,
+    pub is_stopping: AtomicBool,
 }
 
 impl Mounts {
@@ -68,8 +68,10 @@ impl Mounts {
     pub async fn report_stop(&self) {
         let may_release = self.live.lock().is_empty() && *self.quorum.borrow();
         if let Some(session) = self.proposer.session().filter(|_| may_release) {
-            self.absence.is_final.store(true, Ordering::SeqCst);
-            self.all().iter().for_each(|client| client.shutdown());
+            self.absence.is_stopping.store(true, Ordering::SeqCst);
+            for client in self.all().iter().filter(|client| client.is_dfsctl()) {
+                client.interrupt_dfsctl();
+            }
             let commit = self.proposer.commit(Op::Absent { session }, STOP_TIMEOUT);
             // Best effort: after a failure, the files are only freed later.
             let _ = timeout(STOP_TIMEOUT, commit).await;

@@ -79,8 +79,8 @@ impl Mounts {
         conf.noatime = true;
         let client = self.add_client(conf, [channel.clone(), channel], Peer::Dfsctl(slot));
         // `report_stop` sets this before it reads the table, so one of the two sees the other.
-        if self.absence.is_final.load(Ordering::SeqCst) {
-            client.shutdown();
+        if self.absence.is_stopping.load(Ordering::SeqCst) {
+            client.interrupt_dfsctl();
         }
         // As the bulk channel, because that keeps the order of all mutations.
         client.start(ChannelKind::Bulk, reader)
@@ -105,6 +105,13 @@ impl Mounts {
 impl Client {
     pub(super) fn is_dfsctl(&self) -> bool {
         self.slot.is_some()
+    }
+
+    /// Closes the connection, and refuses the mutations that this dfsctl has sent and that are not
+    /// proposed yet.  One of those would end the absence of a stopping node.
+    pub(super) fn interrupt_dfsctl(&self) {
+        self.shutdown();
+        self.finished.send_replace(true);
     }
 
     /// The next unassigned inode number; 0 if the superblock is unreadable.

@@ -19,7 +19,7 @@ use super::test_file::{OFFSET, TestFile, call, suspend_read_leases};
 use crate::client::{Client, Error, Reply};
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::Fault::*;
-use crate::scenario::fault::Outage::StopCommand;
+use crate::scenario::fault::Outage::{Stop, StopCommand};
 use crate::scenario::fault::around;
 use crate::scenario::formation::Layout;
 use crate::scenario::node::Node;
@@ -27,7 +27,8 @@ use crate::scenario::{ms, secs};
 use crate::workload::{WARM_UP, attr_of, create, mkdir, setattr, walk};
 use common::ctl::CtlReq;
 use common::fs::{BLOCK, FsError, InodeNo, KillPriv};
-use common::msg::{FsOp, LookedUp};
+use common::msg::{ChannelKind, FsOp, LookedUp};
+use raftd::fs::{absence, session};
 use std::sync::Arc;
 use std::thread::{scope, sleep};
 
@@ -43,6 +44,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     read_during_slow_apply,
     read_before_new_version,
     dfsctl_during_stop,
+    dfsctl_writes_during_stop,
 ];
 
 pub fn call_mount(mount: &Arc<Client>, op: FsOp) -> Reply {
@@ -394,4 +396,53 @@ fn read_until_error(client: &Client, ino: InodeNo) -> Result<(), Error> {
         client.wait(client.start(FsOp::Read { ino, offset, size }))?;
         sleep(ms(1));
     }
+}
+
+/// The requests that a dfsctl has left in its socket do not end the absence of a stopping node.
+fn dfsctl_writes_during_stop() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let ino = TestFile::create(&cluster, "file").ino;
+    let leader = cluster.leader();
+    let follower = cluster.node(leader % 3 + 1);
+    let write = FsOp::Write {
+        ino,
+        offset: 0,
+        len: 1,
+        append: false,
+        kill_priv: KillPriv::No,
+        sync: false,
+    };
+    for _ in 0..10 {
+        let host = follower.host.clone();
+        let write = write.clone();
+        let writer = follower.host.spawn("writer", move || {
+            Client::with_dfsctl(&host, secs(30), |client| -> Result<(), Error> {
+                loop {
+                    let send = |_| client.send(write.clone(), vec![1], ChannelKind::Control);
+                    for pending in Vec::from_iter((0..100).map(send)) {
+                        client.wait(pending)?;
+                    }
+                }
+            })
+        });
+        sleep(ms(20));
+        let outage = cluster.inject(Down(follower.index(), Stop));
+        _ = writer.join().unwrap();
+        cluster.retry("commit", || cluster.node(leader).commit());
+        if !is_absent(leader, &follower, ino) {
+            fail!("stop: unlinked files are kept for the stopped node");
+        }
+        cluster.heal(outage);
+        cluster.expect_members();
+    }
+    cluster.finish();
+}
+
+/// Whether `ino` can be freed without `node`, according to the state on `host`.
+fn is_absent(host: usize, node: &Node, ino: InodeNo) -> bool {
+    let store = crate::digests::store(host);
+    let meta = store.meta().read();
+    let sessions = session::sessions(&meta).expect("sessions");
+    let mut own = sessions.iter().filter(|(_, s)| s.node == node.state().id);
+    own.all(|(id, _)| absence::covers(&meta, *id, ino).expect("absence"))
 }
