@@ -32,6 +32,9 @@ from pathlib import Path
 BENCH = Path(__file__).resolve().parent
 RULE = ("INPUT", "-i", "eth0", "-j", "NFQUEUE")
 PROBES = 21
+# Seconds until the leader has noticed that its quorum is no longer near.  Until then it holds small
+# proposals for a group commit (raftd/src/raft/round.rs), which it never does between cities.
+SETTLE_TIME = 60
 
 
 def ctl(*words: str) -> str:
@@ -72,6 +75,7 @@ def delayed(round_trip_ms: int, directory: Path) -> Iterator[None]:
                 sys.exit(f"compare: node {node}: cannot delay packets")
             ctl("exec", str(node), "iptables", "-w", "-A", *RULE)
             stack.callback(ctl, "exec", str(node), "iptables", "-w", "-D", *RULE)
+        time.sleep(SETTLE_TIME)
         yield
 
 
