@@ -17,6 +17,7 @@
 use super::Scenario;
 use super::test_file::{OFFSET, TestFile, call, suspend_read_leases};
 use crate::client::{Client, Error, Reply};
+use crate::random::range;
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::Fault::*;
 use crate::scenario::fault::Outage::{Stop, StopCommand};
@@ -29,7 +30,7 @@ use common::ctl::CtlReq;
 use common::fs::{BLOCK, FsError, InodeNo, KillPriv};
 use common::msg::{ChannelKind, FsOp, LookedUp};
 use raftd::fs::{absence, session};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::thread::{scope, sleep};
 
 pub const SCENARIOS: &[Scenario] = scenarios![
@@ -415,6 +416,7 @@ fn dfsctl_writes_during_stop() {
     for _ in 0..10 {
         let host = follower.host.clone();
         let write = write.clone();
+        let (progress, written) = mpsc::channel();
         let writer = follower.host.spawn("writer", move || {
             Client::with_dfsctl(&host, secs(30), |client| -> Result<(), Error> {
                 loop {
@@ -422,10 +424,12 @@ fn dfsctl_writes_during_stop() {
                     for pending in Vec::from_iter((0..100).map(send)) {
                         client.wait(pending)?;
                     }
+                    progress.send(()).expect("scenario");
                 }
             })
         });
-        sleep(ms(20));
+        written.recv().expect("write");
+        sleep(ms(range(0..=20)));
         let outage = cluster.inject(Down(follower.index(), Stop));
         _ = writer.join().unwrap();
         cluster.retry("commit", || cluster.node(leader).commit());
@@ -443,6 +447,7 @@ fn is_absent(host: usize, node: &Node, ino: InodeNo) -> bool {
     let store = crate::digests::store(host);
     let meta = store.meta().read();
     let sessions = session::sessions(&meta).expect("sessions");
-    let mut own = sessions.iter().filter(|(_, s)| s.node == node.state().id);
-    own.all(|(id, _)| absence::covers(&meta, *id, ino).expect("absence"))
+    let own = sessions.iter().find(|(_, s)| s.node == node.state().id);
+    let (id, _) = own.expect("session");
+    absence::covers(&meta, *id, ino).expect("absence")
 }
