@@ -21,8 +21,8 @@
 #	make uninstall	removes them, and nothing else
 #	make deb	builds the programs and a Debian package, in ../target
 #	make deb ARCH=arm64
-#			the same for arm64, such as a Raspberry Pi, on amd64;
-#			it prints the commands that install the missing tools
+#			cross-builds the package for arm64 (such as a Raspberry
+#			Pi) on amd64, or prints how to install the missing tools
 #	make dist	the distfile of the port, from the last commit
 #
 # The directory of raftd and fused is compiled into dfsd: with another PREFIX
