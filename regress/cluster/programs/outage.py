@@ -21,6 +21,7 @@ amount of data.  Afterwards no change is executed that has timed out or has lost
 # time limit: 5 * LIMIT
 
 import contextlib
+import ctypes
 import mmap
 import os
 import re
@@ -30,9 +31,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import restarts
 from lockers import Locker, ctl, dfsctl, end_all, must_wait, shown
-from nodes import CLUSTER, A, B, check, eventually, get, put, same
+from nodes import CLUSTER, A, B, check, eventually, get, libc, put, same
 
 SHORT, MB = f"{CLUSTER}/n3/short", 1 << 20
+SYNC_FILE_RANGE_WRITE = 2
 
 class Caller(Locker):
     def do_truncate(self):
@@ -50,6 +52,11 @@ class Caller(Locker):
 
     def do_store(self, text):
         self.mapping[:] = text.encode()
+
+    def do_writeback(self):
+        """Starts the writeback of the mapping, as the kernel may at any time."""
+        whole_file = ctypes.c_int64(0), ctypes.c_int64(0)
+        same(libc.sync_file_range(self.fd, *whole_file, SYNC_FILE_RANGE_WRITE), 0)
 
     def do_msync(self):
         self.mapping.flush()
@@ -159,11 +166,14 @@ def only_wanted_locks_end_with_the_lease():
     eventually(lambda: not shown(2))
     end_all()
 
-def a_holder_learns_that_its_mapping_was_not_written():
-    mapper = writer(f"{SHORT}/reverted")
+def a_holder_learns_that_its_mapping_was_not_written(is_early):
+    """The end of the lease starts the writeback.  An early one times out before that end."""
+    mapper = writer(f"{SHORT}/reverted.{is_early}")
     mapper.must("lock", "ex")
     mapper.must("dirty")
     with restarts.raftd_down(3):
+        if is_early:
+            mapper.must("writeback")
         eventually(lambda: mapper.do("read", 4) == "EIO")
     ctl("wait", 3)
     mapper.must("read", 4, want="EIO")
@@ -226,7 +236,8 @@ def the_first_call_of_any_user_works():
 restarts.make_leader(2)
 nothing_is_repeated_under_a_lost_lock()
 only_wanted_locks_end_with_the_lease()
-a_holder_learns_that_its_mapping_was_not_written()
+a_holder_learns_that_its_mapping_was_not_written(is_early=False)
+a_holder_learns_that_its_mapping_was_not_written(is_early=True)
 nothing_is_executed_after_its_timeout()
 held_writes_are_limited()
 writes_beyond_the_limit_wait()

@@ -109,11 +109,12 @@ fn reply_or_report(failed: Option<Report>, result: Result<(), FsError>, reply: R
     reply(result.map_err(errno));
 }
 
-/// Copies `write`, and returns the callback that starts it over after a wait, or fails it if the
-/// wait has failed.
+/// Copies `write`, and returns the callback that starts it over after a wait, or fails it with
+/// `error` if the wait has failed.
 fn resume_write(
     cred: Cred,
     write: WriteIn<'_>,
+    error: FsError,
     reply: Reply<u32>,
 ) -> impl FnOnce(&Ops, Result<(), Errno>) + Send + 'static {
     let data = write.data.to_vec();
@@ -125,7 +126,7 @@ fn resume_write(
         };
         match waited {
             Ok(()) => ops.admit_write(lock(&ops.state), cred, write, ops.deadline(), reply),
-            Err(_) => ops.fail_write(&write, FsError::Io, reply),
+            Err(_) => ops.fail_write(&write, error, reply),
         }
     }
 }
@@ -194,7 +195,7 @@ impl Ops {
             if lock(&self.state).absorb_index_writeback(&write) {
                 return reply(Ok(write.data.len() as u32));
             }
-            return self.fail_write(&write, FsError::Io, reply);
+            return self.fail_write(&write, FsError::TimedOut, reply);
         }
         let state = self.throttle_held(lock(&self.state));
         let state = if write.mapped {
@@ -232,12 +233,12 @@ impl Ops {
             return reply(Ok(write.data.len() as u32));
         }
         let missing = state.missing_guard(ino, write.mapped);
-        if awaits_lease || missing.is_some() {
-            let then = resume_write(cred, write, reply);
-            return match missing.filter(|_| !awaits_lease) {
-                Some(need) => self.seek_guard(state, need, Step::Change, Box::new(then)),
-                None => self.after_lease(state, then),
-            };
+        if awaits_lease {
+            return self.after_lease(state, resume_write(cred, write, FsError::TimedOut, reply));
+        }
+        if let Some(need) = missing {
+            let then = resume_write(cred, write, FsError::Io, reply);
+            return self.seek_guard(state, need, Step::Change, Box::new(then));
         }
         let op = self.write_op(&mut state, &write);
         let len = write.data.len();
@@ -286,7 +287,7 @@ impl Ops {
             if lock(&self.state).locks.unwritten.has(ino, offset) {
                 return reply(Ok(write.data.len() as u32));
             }
-            lock(&self.state).on_lost_write(ino);
+            lock(&self.state).on_lost_writeback(ino, e);
             if let Some(inode) = lock(&self.state).inodes.get(ino) {
                 inode.version = None;
             }
@@ -461,7 +462,7 @@ impl Ops {
                 ready.into_iter().for_each(|wake| wake(self));
                 return write.reply.map_or((), |reply| reply(Ok(write.len)));
             }
-            (None, Err(_)) => state.on_lost_write(ino),
+            (None, Err(e)) => state.on_lost_writeback(ino, *e),
             (Some(_), _) => {}
         }
         let (offset, attr) = match response.result {

@@ -16,7 +16,7 @@
 
 use crate::ops::{Ops, State};
 use crate::util::lock;
-use common::fs::InodeNo;
+use common::fs::{FsError, InodeNo};
 use common::lock::EXEC_OWNER;
 
 impl State {
@@ -28,20 +28,34 @@ impl State {
 
     /// Makes the handles fail that must not go on after a lost write to `ino`: those of its SQLite
     /// database, and those of a locked file while there is no lease, whose holder would continue
-    /// with older data.  Call this when a write fails that its program believes done: an
-    /// acknowledged one, or the writeback of a mapping.
+    /// with older data.  Call this when a write fails that its program believes done.
     pub(in crate::ops) fn on_lost_write(&mut self, ino: InodeNo) {
         self.fail_database(ino);
-        if !self.locks.has_lease() && self.locks.owners.is_locked(ino) {
-            // With exclusive locking, SQLite locks only the database itself.
-            if let Some(wal) = self.sibling(ino, b"", b"-wal") {
-                self.fail_handles(wal);
-            }
-            self.fail_handles(ino);
+        if !self.locks.has_lease() {
+            self.fail_if_locked(ino);
         }
         // With exclusive locking, a log has no guard.
         let database = self.sibling(ino, b"-wal", b"");
         if database.is_some_and(|database| self.locks.owners.is_locked(database)) {
+            self.fail_handles(ino);
+        }
+    }
+
+    /// Like `on_lost_write`, for the writeback of a mapping.  The kernel may begin that at any time,
+    /// so an outage can make it fail while the lease is still running.
+    pub(in crate::ops) fn on_lost_writeback(&mut self, ino: InodeNo, error: FsError) {
+        self.on_lost_write(ino);
+        if let FsError::TimedOut | FsError::NoQuorum | FsError::ReadOnly = error {
+            self.fail_if_locked(ino);
+        }
+    }
+
+    fn fail_if_locked(&mut self, ino: InodeNo) {
+        if self.locks.owners.is_locked(ino) {
+            // With exclusive locking, SQLite locks only the database itself.
+            if let Some(wal) = self.sibling(ino, b"", b"-wal") {
+                self.fail_handles(wal);
+            }
             self.fail_handles(ino);
         }
     }
