@@ -172,6 +172,8 @@ def a_holder_learns_that_its_mapping_was_not_written(is_early):
     mapper.must("lock", "ex")
     mapper.must("dirty")
     with restarts.raftd_down(3):
+        # The kernel may have written the page back before the outage.
+        mapper.must("store", "lost")
         if is_early:
             mapper.must("writeback")
         eventually(lambda: mapper.do("read", 4) == "EIO")

@@ -41,8 +41,9 @@ impl State {
         }
     }
 
-    /// Like `on_lost_write`, for the writeback of a mapping.  The kernel may begin that at any time,
-    /// so an outage can make it fail while the lease is still running.
+    /// Makes the handles fail that must not go on after a failed writeback of a mapping.  The kernel
+    /// may begin one at any time, so an outage can make it fail while the lease is still running.
+    /// `ReadOnly` is the refusal of a node without a quorum.
     pub(in crate::ops) fn on_lost_writeback(&mut self, ino: InodeNo, error: FsError) {
         self.on_lost_write(ino);
         if let FsError::TimedOut | FsError::NoQuorum | FsError::ReadOnly = error {
