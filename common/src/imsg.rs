@@ -48,7 +48,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 /// Increment this when the encoding of a message changes, so that different builds refuse each other.
-pub const IMSG_VERSION: u32 = 17;
+pub const IMSG_VERSION: u32 = 18;
 
 pub const IMSG_HEADER_SIZE: usize = 16;
 /// The usual `max_frame`; only raftd and fused raise it.

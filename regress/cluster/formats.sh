@@ -13,7 +13,7 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 # formats.sh [fixture]: the data directories that each release has left after kill -9 open
-# whole, with their log replayed, and go on working.  Those from before cluster version 18 also
+# whole, with their log replayed, and go on working.  Those from before cluster version 19 also
 # reach it with a member dead.  The fixtures are in ../formats.
 
 # shellcheck source=regress/formats/lib.sh
@@ -106,7 +106,7 @@ for n in $NODE_LIST; do
 	must_list_snapshots "$n"
 done
 if has_snapshots; then
-	must_within "$LIMIT" has_version 1 19
+	must_within "$LIMIT" has_version 1 20
 	for name in checkpointed replayed; do
 		rm -r "$(mnt 1)/checkpointed" || fail "remove"
 		dfsctl 1 snapshot restore $name / || fail "$fixture: restore $name"
@@ -118,11 +118,11 @@ if has_snapshots; then
 	must_list_snapshots 1
 fi
 must_be_sound
-if [ "$NODES" -eq 1 ] || [ "${fixture%-*}" -ge 15 ]; then
+if [ "$NODES" -eq 1 ] || [ "${fixture%-*}" -ge 16 ]; then
 	exit 0
 fi
 
-# Nodes propose operations of version 18 without checking the cluster version, so it must rise
+# Nodes propose operations of version 19 without checking the cluster version, so it must rise
 # even while a member is dead.  That member is the old leader, which holds a lock.
 fixture_reset "$fixture"
 read -r one two dead <"$CLUSTER/order"
@@ -130,7 +130,7 @@ for command in start wait; do
 	ctl $command "$one" "$two" || fail "$fixture: $command without node $dead"
 done
 for n in "$one" "$two"; do
-	must_within "$LIMIT" has_version "$n" 18
+	must_within "$LIMIT" has_version "$n" 19
 done
 must_list "$one" "$fixture"
 put "$CLUSTER/want" "$(mnt "$one")/last/written" || fail "write"

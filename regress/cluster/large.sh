@@ -66,7 +66,7 @@ append() { { echo odd && dd if="$CLUSTER/data" bs=1M conv=fsync; } >>"$large"; }
 
 random_file "$CLUSTER/data" $((MIB << 10))
 for n in $NODE_LIST; do
-	must_within "$LIMIT" grep -q '^format 16$' "$CLUSTER/n$n/db/identity"
+	must_within "$LIMIT" grep -q '^format 17$' "$CLUSTER/n$n/db/identity"
 done
 costs 115 create
 costs 210 overwrite

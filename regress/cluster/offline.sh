@@ -257,7 +257,7 @@ fi
 
 # LMDB's files depend on the machine.
 [ "$(uname -m)" = x86_64 ] || [ "$(uname -m)" = amd64 ] || exit 0
-for fixture in 5-1 12-1 13-1 13-3 14-1 14-3 15-1 15-3; do
+for fixture in 5-1 12-1 13-1 13-3 14-1 14-3 15-1 15-3 16-1 16-3; do
 	rm -rf "$CLUSTER/fixture"
 	python3 -m tarfile -e "$TOP/regress/formats/$fixture.tar.xz" "$CLUSTER/fixture" ||
 	    fail "$fixture: unpack"

@@ -25,7 +25,7 @@ OLD=${OLD:-$TOP/target/before}
 [ -x "$OLD/dfsd" ] || skip "the last release is not built: sh regress/before"
 
 # Of the last release.  A node can go back until all are upgraded.
-OLD_FORMAT=15 OLD_VERSION=18
+OLD_FORMAT=16 OLD_VERSION=19
 LOCKER=$TOP/regress/cluster/programs/upgrade.py
 
 # install_release N old|new: replaces the node's own programs.

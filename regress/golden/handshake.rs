@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The handshake and the frames between peers.  The test plays a node of versions 17 to 18,
+//! The handshake and the frames between peers.  The test plays a node of versions 18 to 19,
 //! byte by byte, against the accepting side.
 
 use crate::dir::Dir;
@@ -40,7 +40,7 @@ const STORE: u64 = 0x1112_1314_1516_1718;
 
 /// The first 112 bytes of a hello.
 fn claim(from: u64, to: u64) -> Vec<u8> {
-    let mut claim = b"dfsdpeer\x11\0\x12\0\x04\x01\x02\x03".to_vec();
+    let mut claim = b"dfsdpeer\x12\0\x13\0\x04\x01\x02\x03".to_vec();
     claim.extend([from, to].map(u64::to_le_bytes).concat());
     claim.extend(b"test");
     claim.resize(96, 0);
@@ -145,7 +145,7 @@ async fn hello_and_frames() {
         panic!("not accepted as a peer");
     };
     assert_eq!(conn.peer, NodeId(1));
-    assert_eq!((conn.store, conn.version), (StoreId(STORE), 18));
+    assert_eq!((conn.store, conn.version), (StoreId(STORE), 19));
     session.stream.read_exact(&mut [0; 144]).await.unwrap();
     check_frame(&mut samples, &mut session, conn).await;
 
@@ -153,15 +153,15 @@ async fn hello_and_frames() {
     let (_session, caller) = connect(&server, &client, PeerStatus::Unknown, with_token).await;
     assert!(matches!(caller, Ok(Caller::Joining(_, secret)) if secret == [9; 32]));
 
-    // A node that has only version 17 is refused, whether it is a member or wants to join.
+    // A node that has only version 18 is refused, whether it is a member or wants to join.
     for mut old in [claim(1, 2), claim(0, 0)] {
-        old[10] = 17;
+        old[10] = 18;
         let hello = |session: &Session| [old.clone(), proof(b"c", session, &old)].concat();
         let (_session, caller) = connect(&server, &client, PeerStatus::Known, hello).await;
         let cause = caller.err().expect("refused").to_string();
         assert_eq!(
             cause,
-            "handshake: peer has versions 17 to 17, need 18 to 19"
+            "handshake: peer has versions 18 to 18, need 19 to 20"
         );
     }
     samples.finish();

@@ -941,10 +941,10 @@ fn foreign_directories() {
     let (id, tail) = tail.split_once('\n').unwrap();
     assert!(id.len() == 16 && u64::from_str_radix(id, 16).unwrap() != 0);
     assert_eq!(tail, "cluster test\n");
-    fs::write(&identity, text.replace("format 12", "format 17")).unwrap();
-    refused(&dir.0, ": format 17, need format 16");
+    fs::write(&identity, text.replace("format 12", "format 18")).unwrap();
+    refused(&dir.0, ": format 18, need format 17");
     fs::write(&identity, text.replace("format 12", "format 4")).unwrap();
-    refused(&dir.0, ": format 4, need format 16");
+    refused(&dir.0, ": format 4, need format 17");
     // An older format is upgraded, even if a temporary file was left behind.
     fs::write(&identity, text.replace("format 12", "format 10")).unwrap();
     fs::write(dir.0.join("identity.new"), b"dfsd da").unwrap();

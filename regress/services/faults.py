@@ -72,7 +72,7 @@ def upgrade(machines: list[Machine]) -> None:
     install(first, "previous.deb")
     stop_and_start(first, "systemctl stop dfsd")
 
-    # Like make install, this neither converts the links nor starts the targets.
+    # Like make install, this replaces the files and runs no postinst.
     third.run("dpkg --unpack /given/current.deb && systemctl daemon-reload && dfsctl restart")
     third.run("dfsctl stop")
     third.wait_for("! systemctl is-active dfsd")

@@ -16,7 +16,7 @@
 
 use super::Node;
 use super::status::SHOW_TIMEOUT;
-use crate::peer::handshake::{NO_NODE_ID, VERSIONS};
+use crate::peer::handshake::NO_NODE_ID;
 use crate::peer::wire::PeerMsg;
 use common::ctl::CtlRep;
 use common::ctl::cluster::{CtlCluster, CtlOverview, Scrub};
@@ -27,12 +27,6 @@ use std::iter::once;
 
 /// A peer's release is cut to this many characters.
 const RELEASE_MAX: usize = 64;
-/// The highest protocol version of the only release that lacks `PeerMsg::Overview`, and its number.
-const OLD_VERSION: u16 = 18;
-const OLD_RELEASE: &str = "0.3.0";
-
-// Delete these two when that release can no longer be a peer.
-const _: () = assert!(*VERSIONS.start() == OLD_VERSION);
 
 impl Node {
     /// The records of dfsctl show cluster: the release and the last scrub of each member.  A node
@@ -71,25 +65,14 @@ impl Node {
         }
     }
 
-    /// Asks peer `id` for its release and last scrub; None if it does not answer.  A peer of the
-    /// old release would close the connection at that request, so it gets a ping instead.
+    /// Asks peer `id` for its release and last scrub; None if it does not answer.
     async fn ask_overview(&self, id: NodeId) -> Option<PeerMsg> {
-        let peers = &self.consensus.peers;
-        let request = match peers.version(id)? {
-            OLD_VERSION => PeerMsg::Ping,
-            _ => PeerMsg::Overview,
-        };
-        peers
-            .control(id)
-            .ok()?
-            .call(request, SHOW_TIMEOUT)
-            .await
-            .ok()
+        let link = self.consensus.peers.control(id).ok()?;
+        link.call(PeerMsg::Overview, SHOW_TIMEOUT).await.ok()
     }
 }
 
-/// Turns the `reply` of member `id` into its line of dfsctl show cluster.  A pong means the old
-/// release, which is only pinged.
+/// Turns the `reply` of member `id` into its line of dfsctl show cluster.
 fn record(id: NodeId, reply: Option<PeerMsg>) -> CtlOverview {
     let (release, scrub) = match reply {
         Some(PeerMsg::OverviewRep {
@@ -99,7 +82,6 @@ fn record(id: NodeId, reply: Option<PeerMsg>) -> CtlOverview {
             Some(release.chars().take(RELEASE_MAX).collect()),
             last_scrub.map_or(Scrub::NotRecorded, Scrub::Completed),
         ),
-        Some(PeerMsg::Pong(_)) => (Some(OLD_RELEASE.into()), Scrub::Unknown),
         _ => (None, Scrub::Unknown),
     };
     CtlOverview { id, release, scrub }

@@ -79,7 +79,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The protocol versions of this release, which wire.rs lists.  The lowest is that of the previous
 /// release; it is refused once the cluster version has been raised above it.
-pub const VERSIONS: RangeInclusive<u16> = 18..=19;
+pub const VERSIONS: RangeInclusive<u16> = 19..=20;
 /// The ID of a node that is not in a cluster yet.
 pub const NO_NODE_ID: NodeId = NodeId(0);
 const MAGIC: &[u8; 8] = b"dfsdpeer";

@@ -13,8 +13,8 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 """conformupgrade.py: the conformance program passes while a cluster of the last release is upgraded
-node by node, once for each round-trip time in DELAYS.  Early commits begin only with the cluster
-version in which all nodes know their messages."""
+node by node, once for each round-trip time in DELAYS.  Each release commits early under a leader of
+the other."""
 
 # cluster_up 3 -o "grpid yes"
 
@@ -23,6 +23,7 @@ import os
 import re
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from unittest import mock
 
 from files import does
@@ -34,7 +35,6 @@ from restarts import PROGRAMS, ctl, logged, make_leader, upgrade
 OLD = os.path.abspath(os.environ.get("OLD") or f"{TOP}/target/before")
 DELAYS = [int(delay) for delay in os.environ.get("DELAYS", "30").split()]
 NODES = (1, 2, 3)
-EARLY_COMMIT_VERSION = 19
 # From this round-trip time on, in milliseconds, a follower must find an early commit worthwhile.
 DISTANT = 30
 CHECKS = (
@@ -99,21 +99,25 @@ def conform_under(node, release):
     retry(leads_throughout, f"node {node} has lost the leadership")
 
 
-def early_commits(node):
-    return len(re.findall(rb"committing entry \d+ early", log(node)))
+def early_commits():
+    return sum(len(re.findall(rb"committing entry \d+ early", log(node))) for node in NODES)
 
 
-def may_commit_early(node):
-    """Also checks that the node has not done so before it may."""
-    count = early_commits(node)
-    version = json.loads(does(node, "-j", "status"))["version"]
-    check(version >= EARLY_COMMIT_VERSION or count == 0, "early commit", node, version)
-    return version >= EARLY_COMMIT_VERSION
+@contextmanager
+def committing_early(delay):
+    before = early_commits()
+    yield
+    check(delay < DISTANT or early_commits() > before, "no early commit")
+
+
+def has_newest_version(node):
+    status = json.loads(does(node, "-j", "status"))
+    return status["version"] == status["newest_version"]
 
 
 def finish_upgrade(last):
     upgrade(last)
-    eventually(lambda: all(map(may_commit_early, NODES)), "the cluster version has not risen")
+    eventually(lambda: all(map(has_newest_version, NODES)), "the cluster version has not risen")
 
 
 def upgrade_cluster(delay):
@@ -122,20 +126,20 @@ def upgrade_cluster(delay):
 
     print(f"{delay} ms: a new leader and old followers", flush=True)
     conform_during(upgrade, 1)
-    conform_under(1, BIN)
+    with committing_early(delay):
+        conform_under(1, BIN)
 
     print(f"{delay} ms: an old leader and new followers", flush=True)
     conform_during(upgrade, 2)
-    conform_under(3, OLD)
-    check(not any(map(may_commit_early, (1, 2))), "the cluster version has risen beside an old node")
+    with committing_early(delay):
+        conform_under(3, OLD)
+    check(not any(map(has_newest_version, (1, 2))), "the cluster version has risen beside an old node")
 
     print(f"{delay} ms: the cluster version rises", flush=True)
     conform_during(finish_upgrade, 3)
-    conform()
+    with committing_early(delay):
+        conform()
 
-    counts = [early_commits(node) for node in NODES]
-    print(f"{delay} ms: early commits of each node: {counts}", flush=True)
-    check(delay < DISTANT or any(counts), "no early commit")
     for node in NODES:
         same(logged(node, ": frame: "), 0, "undecodable messages", node)
 

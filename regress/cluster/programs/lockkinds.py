@@ -28,7 +28,7 @@ from lockers import Locker, dfsctl, end_all, holders, must_wait, shown
 from nodes import A, B, C, at, check, eventually, everywhere, put, same
 
 for n in 1, 2, 3:
-    eventually(lambda n=n: b'"version":19' in subprocess.run(dfsctl(n, "-j", "status"),
+    eventually(lambda n=n: b'"version":20' in subprocess.run(dfsctl(n, "-j", "status"),
                                                              capture_output=True, check=False).stdout)
 put(f"{A}/f", b"")
 everywhere("f")

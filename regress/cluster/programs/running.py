@@ -26,7 +26,7 @@ from lockers import Locker, dfsctl, shown
 from nodes import A, B, C, eventually, everywhere, fails, get, put, same
 
 for n in 1, 2, 3:
-    eventually(lambda n=n: b'"version":19' in subprocess.run(dfsctl(n, "-j", "status"),
+    eventually(lambda n=n: b'"version":20' in subprocess.run(dfsctl(n, "-j", "status"),
                                                              capture_output=True, check=False).stdout)
 put(f"{A}/cat", get("/bin/cat"), mode=0o755)
 everywhere("cat")

@@ -148,9 +148,10 @@ shows(
     "cluster prod, mixed releases",
     HEADINGS,
     f"1 web1 {RELEASE} none this node",
-    f"2 web2 {old_release} - up",
+    f"2 web2 {old_release} none up",
 )
-same(rows(1)[2], {"id": 2, "name": "web2", "reporting": True, **UNKNOWN, "release": old_release})
+same(rows(1)[2], {**own, "id": 2, "name": "web2", "release": old_release})
+same(old(2, "show", "cluster").splitlines()[0], "cluster prod, mixed releases")
 ctl("stop", 2)
 shows(1, "cluster prod", HEADINGS, f"1 web1 {RELEASE} none this node", "2 web2 - - down")
 start(2)

@@ -288,10 +288,11 @@ List the join tokens that are still valid, by their IDs.  -N adds their issuers.
 List the names of present and former members.  Commands accept a name in place
 of a node ID.  Other output has the names with \"dfsctl -N\"."),
 ], &[
-    // Not released yet: new rows go here.
     row("cluster", "", &[], Send(ShowCluster), "list releases and last scrubs", "
 Show the name of the cluster, and for each member its name, its release and
 when its last scrub was completed."),
+], &[
+    // Not released yet: new rows go here.
 ]];
 
 #[rustfmt::skip]

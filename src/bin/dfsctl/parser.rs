@@ -226,6 +226,12 @@ mod tests {
              summary sync tokens",
         ),
         (SNAPSHOT, "diff drop every hold release restore take"),
+        // 2169d3a2
+        (
+            SHOW,
+            "cluster discovery hooks locks log metrics mounts names peers recoveries requests \
+             snapshots summary sync tokens",
+        ),
     ];
 
     fn meaning(word: &str, table: Table) -> Option<&'static str> {

@@ -3,7 +3,7 @@ ONLY_FOR_ARCHS =	aarch64 amd64
 
 COMMENT =	distributed file system daemon
 
-V =		0.4.0
+V =		0.5.0
 DISTNAME =	dfsd-${V}
 
 CATEGORIES =	sysutils

@@ -24,11 +24,11 @@
 //!   witness     only if the node stores no file data
 //! ```
 //!
-//! Formats 5 and 12 to 15 were released; regress/formats has samples.  Every format from 5 on
+//! Formats 5 and 12 to 16 were released; regress/formats has samples.  Every format from 5 on
 //! can be opened (`migrate`).  Format 11 adds batches to the log (fs/batch.rs), 12 adds
 //! indirect writes, 13 has a log that replays by the delegation rules of cluster version 16,
-//! 14 and 15 have the log entries and records of versions 17 and 18, and 16 has a log that replays
-//! by the rule of version 19 for lost locks.
+//! 14 and 15 have the log entries and records of versions 17 and 18, 16 has a log that replays
+//! by the rule of version 19 for lost locks, and 17 has the log entries of version 20.
 //!
 //! A directory is raised to the format of a cluster version when its node applies that version.
 //!
@@ -54,7 +54,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The newest directory format.  It increases when an older raftd could not use the directory.
-pub const FORMAT: u32 = 16;
+pub const FORMAT: u32 = 17;
 /// The format of the first release.
 const OLDEST_FORMAT: u32 = 5;
 /// From this format on, only the number in `identity` changes.
@@ -79,7 +79,8 @@ pub fn format_for(cluster_version: u16) -> u32 {
         16 => 13,
         17 => 14,
         18 => 15,
-        19.. => FORMAT,
+        19 => 16,
+        20.. => FORMAT,
     }
 }
 
