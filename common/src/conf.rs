@@ -102,8 +102,7 @@ pub struct Conf {
     /// Where peers reach this node; may be the unspecified address.
     pub listen: SocketAddr,
     pub data: PathBuf,
-    /// `drive flush no`.  It has a message of its own, so that this encoding stays that of 0.2.0.
-    #[serde(skip)]
+    /// `drive flush no`.
     pub skips_drive_flush: bool,
     pub socket: PathBuf,
     /// Only in the parent: the group that may connect to `socket`; None: wheel.

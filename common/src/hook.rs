@@ -59,8 +59,7 @@ pub struct HookRule {
     pub delay: Duration,
     /// The file whose lock this node must hold; only with Change.
     pub lock: Option<PathBuf>,
-    /// `follow directories no`.  It has its own message, so that the released encoding stays.
-    #[serde(skip)]
+    /// `follow directories no`.
     pub skips_linked_dirs: bool,
 }
 

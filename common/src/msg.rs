@@ -81,10 +81,6 @@ pub const ABANDON_AFTER: Duration = Duration::from_millis(500);
 pub enum FusedToRaftd {
     /// A request.  Every operation except Release and Accessed gets exactly one Rep.
     Req { id: ReqId, cred: Cred, op: FsOp },
-    /// Never sent; it keeps the positions of later variants.
-    RevokeAck { ino: InodeNo },
-    /// Never sent; it keeps the positions of later variants.
-    LockLostAck { ino: InodeNo, owner: u64 },
     /// Answers AwaitInvalidations: the kernel has processed all invalidations sent before it.
     Invalidated { number: u64 },
     /// Stops the Lock request `id` from waiting.  That request still gets its Rep.
@@ -512,8 +508,6 @@ pub enum RaftdToFused {
     /// The inode's data is now in this backing file, which is open read-only.  Even without a
     /// descriptor, fused closes the previous one.  [fd]
     Backing { ino: InodeNo, file: InodeNo },
-    /// Never sent; it keeps the positions of later variants.
-    Revoke { ino: InodeNo },
     /// Whether there is a quorum.  Without one, fused fails requests that need it at once, unless
     /// the mount has `wait yes`.
     Quorum(bool),
@@ -565,8 +559,6 @@ pub enum RaftdToFused {
     /// Asks for Drained once every change that fused has accepted so far has its final result.
     /// With `mappings`, that includes the dirty pages in the kernel.
     Drain { number: u64, mappings: bool },
-    /// The process that has requested a claimed lock.  A fused of 0.3.0 does not save it.
-    LockHolder { ino: InodeNo, owner: u64, pid: u32 },
     /// Whether this node is a member of a cluster.  If not, no mutation can succeed.
     Member(bool),
 }
@@ -624,8 +616,6 @@ pub enum FsRep {
 
 message!(FusedToRaftd, 5, {
     FusedToRaftd::Req { .. } => "IMSG_FS_REQ",
-    FusedToRaftd::RevokeAck { .. } => "IMSG_FS_REVOKE_ACK",
-    FusedToRaftd::LockLostAck { .. } => "IMSG_FS_LOCK_LOST_ACK",
     FusedToRaftd::Invalidated { .. } => "IMSG_FS_INVALIDATED",
     FusedToRaftd::CancelLock { .. } => "IMSG_FS_LOCK_CANCEL",
     FusedToRaftd::Latencies(..) => "IMSG_LATENCIES",
@@ -655,7 +645,6 @@ message!(RaftdToFused, 6, {
     RaftdToFused::Orphan { .. } => "IMSG_FS_ORPHAN",
     RaftdToFused::InvalAll { .. } => "IMSG_FS_INVAL_ALL",
     RaftdToFused::Backing { .. } => "IMSG_FS_BACKING",
-    RaftdToFused::Revoke { .. } => "IMSG_FS_REVOKE",
     RaftdToFused::Quorum(..) => "IMSG_QUORUM",
     RaftdToFused::LowSpace(..) => "IMSG_FS_LOW_SPACE",
     RaftdToFused::LockLost { .. } => "IMSG_FS_LOCK_LOST",
@@ -675,7 +664,6 @@ message!(RaftdToFused, 6, {
     RaftdToFused::Recall { .. } => "IMSG_FS_RECALL",
     RaftdToFused::RecallGuard { .. } => "IMSG_FS_RECALL_GUARD",
     RaftdToFused::Drain { .. } => "IMSG_FS_DRAIN",
-    RaftdToFused::LockHolder { .. } => "IMSG_FS_LOCK_HOLDER",
     RaftdToFused::Member(..) => "IMSG_MEMBER",
 }, fd: RaftdToFused::Rep { result: Ok(FsRep::Opened { .. }), .. } | RaftdToFused::Backing { .. }
    | RaftdToFused::ReadLease { .. },

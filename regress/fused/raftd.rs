@@ -298,8 +298,6 @@ impl MockRaftd {
             let data = imsg.frame.split_off(imsg.bulk_at);
             match imsg.msg {
                 FusedToRaftd::Req { id, cred, op } => self.request(id, cred, op, data),
-                FusedToRaftd::RevokeAck { .. } => panic!("nothing was revoked"),
-                FusedToRaftd::LockLostAck { .. } => panic!("Drained has replaced it"),
                 FusedToRaftd::Drained { number } => self.state().drained = number,
                 FusedToRaftd::Fenced(_) => {}
                 FusedToRaftd::Invalidated { number } => self.state().invalidated = number,

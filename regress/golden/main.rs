@@ -18,7 +18,8 @@
 //! A new enum variant, log operation or database key fails until it has a sample.
 //! `GOLDEN=add cargo test --test golden` appends the missing samples; it never
 //! changes a line.  The bytes of a line that a release has written must not change, except
-//! in imsg.ok: there, raise IMSG_VERSION, delete the line and add it again.  After a
+//! in imsg.ok: there, raise IMSG_VERSION, delete the line and add it again.  A message
+//! between nodes may lose its fields once no release that can be a peer sends it.  After a
 //! rename, edit the names in the file by hand.
 //!
 //! Log records, tokens, resync records and discovery datagrams are private to their

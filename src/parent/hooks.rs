@@ -86,9 +86,6 @@ impl HookSlot {
             command: self.hook.command.clone(),
             node_name: node_name.into(),
         };
-        if rule.skips_linked_dirs {
-            raftd.send(ParentToRaftd::HookSkipsLinkedDirs, None);
-        }
         raftd.send(ParentToRaftd::HookFd { rule, timeout, pid }, Some(ours));
         self.process.insert(process?).send(startup, Some(theirs));
         Ok(())

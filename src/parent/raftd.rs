@@ -30,11 +30,7 @@ pub fn config_messages(conf: &Conf) -> impl Iterator<Item = ParentToRaftd> {
     let mut conf = conf.clone();
     let peers = take(&mut conf.peers);
     let mounts = take(&mut conf.mounts);
-    let no_flush = conf
-        .skips_drive_flush
-        .then_some(ParentToRaftd::ReconfNoDriveFlush);
     once(ParentToRaftd::ReconfConf(conf))
-        .chain(no_flush)
         .chain(peers.into_iter().map(ParentToRaftd::ReconfPeer))
         .chain(mounts.into_iter().map(ParentToRaftd::ReconfMount))
         .chain([ParentToRaftd::ReconfEnd])

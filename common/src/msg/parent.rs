@@ -74,13 +74,9 @@ pub enum ParentToRaftd {
     HookRemoved(String),
     /// All mounts that have lost their lookup process.  Sent when that changes.
     LostLookups(Vec<MountId>),
-    /// Sets `skips_linked_dirs` in the rule of the next HookFd.
-    HookSkipsLinkedDirs,
     /// On Linux: a descriptor of this mount's FUSE device that can only send notifications.  Precedes
     /// its SocketIpc.  [fd]
     NotifierFd(MountId),
-    /// Sets `skips_drive_flush` in the configuration that is being sent.
-    ReconfNoDriveFlush,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -165,9 +161,7 @@ message!(ParentToRaftd, 1, {
     ParentToRaftd::HookFd { .. } => "IMSG_HOOK_FD",
     ParentToRaftd::HookRemoved(..) => "IMSG_HOOK_REMOVED",
     ParentToRaftd::LostLookups(..) => "IMSG_LOST_LOOKUPS",
-    ParentToRaftd::HookSkipsLinkedDirs => "IMSG_HOOK_SKIPS_LINKED_DIRS",
     ParentToRaftd::NotifierFd(..) => "IMSG_NOTIFIER_FD",
-    ParentToRaftd::ReconfNoDriveFlush => "IMSG_RECONF_NO_DRIVE_FLUSH",
 }, fd: ParentToRaftd::SocketIpc { .. } | ParentToRaftd::Listener | ParentToRaftd::ControlFd
    | ParentToRaftd::JournalFd | ParentToRaftd::SourceFd | ParentToRaftd::HookFd { .. }
    | ParentToRaftd::NotifierFd(..));

@@ -24,7 +24,7 @@ use common::edit::{Edit, Part};
 use common::fs::{Attr, FsError, ReqId};
 use common::imsg::{Imsg, ImsgError};
 use common::msg::{CacheGrant, FsOp, FsRep, FusedToRaftd, RaftdToFused};
-use common::{fatal, fatalx, log_debug};
+use common::{fatal, log_debug};
 use nix::errno::Errno;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -108,13 +108,11 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
                 }
             }
         }
-        RaftdToFused::Revoke { .. } => fatalx!("raftd: unexpected IMSG_FS_REVOKE: exiting"),
         RaftdToFused::Quorum(quorum) => ops.on_quorum(quorum),
         RaftdToFused::Member(is) => lock(&ops.state).takeover.is_outside_cluster = !is,
         RaftdToFused::AwaitUnlocks { ino, number } => ops.await_unlocks(ino, number),
         RaftdToFused::RecallGuard { ino, wanted } => ops.recall_guard(ino, wanted),
         RaftdToFused::LockLost { ino, owner } => ops.on_lock_lost(ino, owner),
-        RaftdToFused::LockHolder { ino, owner, pid } => ops.on_lock_holder(ino, owner, pid),
         RaftdToFused::Drain { number, mappings } => ops.on_drain(number, mappings),
         // raftd has lost an acknowledged change.
         RaftdToFused::Lost { ino } => lock(&ops.state).handles.fail(ino, None, FsError::Io),

@@ -30,8 +30,8 @@
 //!
 //! The next release reads this, so variants of `Fact` may only be appended.  So does the previous
 //! release, after a downgrade, and it gives up the mount at an unknown variant.  A fact that it can
-//! do without therefore follows `OPTIONAL` in its cell, and is ignored if it is unknown.  Release
-//! 0.3.0 expects its own such facts after `SKIPPED`, and accepts no unknown one there.
+//! do without therefore follows `OPTIONAL` in its cell, and is ignored if it is unknown.  Some
+//! older facts of that kind follow `SKIPPED` instead, after which an unknown one is an error.
 
 use super::access::Access;
 use crate::util::lock;

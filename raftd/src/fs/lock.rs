@@ -26,7 +26,7 @@
 
 mod expiry;
 
-pub use expiry::{LAPSE_SINCE, has_lost, is_displaced, is_lapsed, lapsed_rivals, lost_files};
+pub use expiry::{has_lost, is_displaced, is_lapsed, lapsed_rivals, lost_files};
 pub(super) use expiry::{is_fenced, may_be_displaced};
 
 use super::effects::{Change, Reply};

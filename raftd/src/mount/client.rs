@@ -129,13 +129,6 @@ impl Client {
             FusedToRaftd::Claims(claims) => self.claim(claims),
             FusedToRaftd::Resume => self.end_claims(),
             FusedToRaftd::Retried => self.end_retries(),
-            // raftd never revokes a descriptor: it restarts for a resync instead.
-            FusedToRaftd::RevokeAck { ino } => {
-                log_warnx!("dispatch_fused: unexpected IMSG_FS_REVOKE_ACK for {ino}");
-            }
-            FusedToRaftd::LockLostAck { ino, .. } => {
-                log_warnx!("dispatch_fused: unexpected IMSG_FS_LOCK_LOST_ACK for {ino}");
-            }
             FusedToRaftd::Drained { number } => self.on_drained(number),
             FusedToRaftd::Fenced(holders) => self.set_fenced(holders),
             FusedToRaftd::Invalidated { number } => {

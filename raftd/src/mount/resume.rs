@@ -237,12 +237,10 @@ impl Client {
         let is_claimed = |ino, owner| claimed.contains_key(&(ino, owner));
         let kept = self.mounts.locks.reclaim(self.locker, is_claimed).await;
         let unlocking = &self.resumption.lost_unlocking;
-        unlocking.lock().retain(|owner| !kept.contains_key(owner));
+        unlocking.lock().retain(|owner| !kept.contains(owner));
         let mut is_unrecorded = false;
         for ((ino, owner), holds) in claimed {
-            if let Some(&pid) = kept.get(&(ino, owner)) {
-                self.push(&RaftdToFused::LockHolder { ino, owner, pid });
-            } else if holds {
+            if holds && !kept.contains(&(ino, owner)) {
                 is_unrecorded |= owner != EXEC_OWNER && !self.mounts.locks.is_resetting(ino);
                 self.push(&RaftdToFused::LockLost { ino, owner });
             }

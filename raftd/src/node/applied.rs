@@ -67,8 +67,7 @@ pub(super) fn apply_callback(
         let delegates = |change: &Change| matches!(change, Change::Delegated(_));
         // An entry that neither names nor delegates an existing inode cannot extend a write set.
         if !entry.is_self_contained || entry.changes.iter().any(delegates) {
-            let meta = peers.me.store.meta();
-            leases.granted.applied(meta, &entry.changes);
+            leases.granted.applied(&entry.changes);
         }
         // No caller waits for a replayed entry, and no mount has cached the state before it.
         if let Some(mounts) = mounts.get().filter(|_| index > replayed_upto) {

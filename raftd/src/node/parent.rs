@@ -67,7 +67,6 @@ fn receive_conf(partial: &mut Option<Conf>, msg: ParentToRaftd) -> Option<Conf> 
         }
         (ParentToRaftd::ReconfPeer(peer), Some(conf)) => conf.peers.push(peer),
         (ParentToRaftd::ReconfMount(mount), Some(conf)) => conf.mounts.push(mount),
-        (ParentToRaftd::ReconfNoDriveFlush, Some(conf)) => conf.skips_drive_flush = true,
         (ParentToRaftd::ReconfPeer(_) | ParentToRaftd::ReconfMount(_), None) => {}
         (ParentToRaftd::ReconfEnd, Some(_)) => return partial.take(),
         (ParentToRaftd::ReconfEnd, None) => {
@@ -266,12 +265,7 @@ impl Parent {
                 ref rule,
                 timeout,
                 pid,
-            } => {
-                let mut rule = rule.clone();
-                rule.skips_linked_dirs = std::mem::take(&mut incomplete.skips_linked_dirs);
-                node.start_hook(rule, timeout, pid, take_fd(&mut imsg))
-            }
-            ParentToRaftd::HookSkipsLinkedDirs => incomplete.skips_linked_dirs = true,
+            } => node.start_hook(rule.clone(), timeout, pid, take_fd(&mut imsg)),
             ParentToRaftd::LiveMounts(keys) => node.mounts.set_live(&keys),
             ParentToRaftd::HookRemoved(name) => node.hooks.remove(&name),
             ParentToRaftd::LogVerbose(verbose) => log_setverbose(verbose),
@@ -298,6 +292,4 @@ struct Incomplete {
     /// The first of the two sockets of each mount.
     sockets: HashMap<MountId, (ChannelKind, OwnedFd)>,
     notifiers: HashMap<MountId, Notifier>,
-    /// For the next hook.
-    skips_linked_dirs: bool,
 }

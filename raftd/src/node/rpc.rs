@@ -151,11 +151,11 @@ async fn route(
             let answer = answer_slow(node.clone(), peer, msg);
             return inbound.conn.reply_later(id, answer).await;
         }
-        PeerMsg::RecallToAcquire(_)
+        PeerMsg::RecallToAcquire
         | PeerMsg::ReadIndexWithLease
-        | PeerMsg::RevokeReadLease(_)
+        | PeerMsg::RevokeReadLease
         | PeerMsg::RequestCacheLease
-        | PeerMsg::NarrowCacheLease(_) => return Err(invalid("obsolete request")),
+        | PeerMsg::NarrowCacheLease => return Err(invalid("obsolete request")),
         PeerMsg::AppendRep(_)
         | PeerMsg::SnapshotRep(_)
         | PeerMsg::FetchRep(_)
@@ -176,10 +176,10 @@ async fn route(
         | PeerMsg::TimedPong(..)
         | PeerMsg::Located(_)
         | PeerMsg::ReadIndexRep(_)
-        | PeerMsg::ReadLease { .. }
-        | PeerMsg::TimedReadLease { .. }
+        | PeerMsg::ReadLease
+        | PeerMsg::TimedReadLease
         | PeerMsg::ReadLeaseRevoked
-        | PeerMsg::CacheLease { .. }
+        | PeerMsg::CacheLease
         | PeerMsg::CacheLeaseNarrowed
         | PeerMsg::Lease(_)
         | PeerMsg::LeaseNarrowed
@@ -403,7 +403,7 @@ mod tests {
             PeerMsg::Vote(candidate(vote(3, false))),
             PeerMsg::PreVote(candidate(vote(2, true))),
             PeerMsg::NotLeader,
-            PeerMsg::RecallToAcquire(NodeId(1)),
+            PeerMsg::RecallToAcquire,
             PeerMsg::TransferLeaderRep(true),
             PeerMsg::Join(JoinReq {
                 addr: None,

@@ -141,18 +141,14 @@ pub enum PeerMsg {
     RecallRep(u64),
     /// These four are unused.  They keep the positions of the later variants.
     ReadIndexWithLease,
-    ReadLease {
-        index: u64,
-        id: LeaseId,
-        except: InodeSet,
-    },
-    RevokeReadLease(LeaseId),
+    ReadLease,
+    RevokeReadLease,
     ReadLeaseRevoked,
     /// An Append without the payloads of the entries at these positions, which the receiver has
     /// proposed itself.  It replies Refused if it no longer has them.
     AppendOwn(Append, BTreeSet<u32>),
     /// Unused since version 16.  It keeps the positions of the later variants.
-    RecallToAcquire(NodeId),
+    RecallToAcquire,
     /// The reply to a valid Join.  The node sends JoinAccept, or hangs up.
     JoinOffer {
         space: SpaceNeeded,
@@ -185,12 +181,8 @@ pub enum PeerMsg {
     Commit(Append),
     /// These four are unused.  They keep the positions of the later variants.
     RequestCacheLease,
-    CacheLease {
-        index: u64,
-        length: Duration,
-        except: CacheScope,
-    },
-    NarrowCacheLease(CacheScope),
+    CacheLease,
+    NarrowCacheLease,
     CacheLeaseNarrowed,
     /// From the leader to a stalled node: which of these orphans may be freed (space/absent.rs)?
     GiveUpOrphans {
@@ -200,12 +192,7 @@ pub enum PeerMsg {
     },
     OrphansGivenUp(Vec<InodeNo>),
     /// Unused.  It keeps the positions of the later variants.
-    TimedReadLease {
-        index: u64,
-        id: LeaseId,
-        except: InodeSet,
-        length: Duration,
-    },
+    TimedReadLease,
     /// Answered with Load after the time of the query (node/top.rs).
     MeasureLoad {
         query: load::Query,
@@ -233,14 +220,14 @@ pub enum PeerMsg {
     /// To the leader: narrow the leases for this operation (raft/read_index/announce.rs).
     AnnounceChange(Op),
     ChangeAnnounced(CacheScope),
-    /// Since version 19.  Asks for the receiver's release and last scrub (node/overview.rs).
+    /// Asks for the receiver's release and last scrub (node/overview.rs).
     Overview,
     OverviewRep {
         release: String,
         /// The end of the last complete pass, in seconds since 1970.
         last_scrub: Option<i64>,
     },
-    /// Since version 19.  Follows Propose; the reply is EarlyCommit or Refused (raft/early_commit.rs).
+    /// Follows Propose; the reply is EarlyCommit or Refused (raft/early_commit.rs).
     RequestEarlyCommit,
     /// From the leader: `last` is committed once the receiver has flushed it in the leader's term.
     EarlyCommit {
@@ -547,11 +534,4 @@ pub struct Voted {
     pub vote: Vote,
     pub granted: bool,
     pub last: Option<LogId>,
-}
-
-/// Only in unused messages.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct LeaseId {
-    pub term: u64,
-    pub number: u64,
 }

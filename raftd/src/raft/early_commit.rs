@@ -75,8 +75,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The cluster version from which all nodes know the messages.
-const SINCE: u16 = 19;
 /// The round trip must exceed a flush by this much, or the gain is not worth two more messages.
 const GAIN_MIN: Duration = Duration::from_millis(1);
 /// Reads wait for the commit of an offer, so none is made behind more uncommitted bytes than this.
@@ -153,8 +151,7 @@ pub async fn await_offers(raft: &Raft, leases: &Leases) -> Option<()> {
 /// leader is distant enough for that to save time.
 pub fn note_proposal(raft: &Raft, leases: &Leases) {
     let leader = raft.server_metrics().borrow_watched().current_leader;
-    let is_supported = leases.peers.me.store.cluster_version() >= SINCE;
-    if is_supported && leader.is_some_and(|leader| is_distant(&leases.peers, leader)) {
+    if leader.is_some_and(|leader| is_distant(&leases.peers, leader)) {
         leases.offer_wanted.notify_one();
     }
 }

@@ -221,12 +221,12 @@ impl Locks {
 
     /// For a new connection of `mount`: releases the locks that fused no longer claims, and keeps
     /// its waiting requests queued for fused to repeat.  Returns the inodes and owners that keep
-    /// locks, each with its pid.
+    /// locks.
     pub async fn reclaim(
         self: &Arc<Self>,
         mount: u64,
         is_claimed: impl Fn(InodeNo, u64) -> bool,
-    ) -> HashMap<(InodeNo, u64), u32> {
+    ) -> BTreeSet<(InodeNo, u64)> {
         // Before the locks are read: a reset may end meanwhile.
         let resets = self.table.lock().all_resets();
         let mut all = self
@@ -234,7 +234,7 @@ impl Locks {
             .session()
             .map_or_else(Vec::new, |s| self.of_session(s));
         all.retain(|(_, lock, _)| lock.owner.mount == mount);
-        let mut kept = HashMap::new();
+        let mut kept = BTreeSet::new();
         let mut unclaimed = BTreeSet::new();
         let waits = all.iter().filter(|(_, _, is_held)| !is_held);
         self.detach(mount, waits.map(|&(ino, lock, _)| (ino, lock)));
@@ -243,7 +243,7 @@ impl Locks {
             if !is_claimed(ino, lock.owner.id) {
                 unclaimed.insert((ino, lock.owner.id));
             } else if is_held && !resets.contains(&ino) {
-                kept.insert((ino, lock.owner.id), lock.pid);
+                kept.insert((ino, lock.owner.id));
             }
         }
         for (ino, owner) in unclaimed {

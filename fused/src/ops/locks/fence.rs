@@ -34,7 +34,6 @@ use crate::ops::{Locked, Ops, State, Ticket};
 use crate::state::saved::{Fact, FenceTarget, Saved, SavedFence};
 use crate::util::lock;
 use common::fs::{Fh, InodeNo};
-use common::lock::EXEC_OWNER;
 use common::msg::{FENCED_MAX, FencedHolder};
 use common::sys::holder::Holder;
 use std::collections::BTreeSet;
@@ -142,16 +141,6 @@ impl Ops {
     pub(super) fn add_holder(&self, state: &mut State, ino: InodeNo, owner: u64, holder: Holder) {
         let exists = |known: &Holder| known.exists(self.processes.as_ref());
         state.locks.owners.add_holder(ino, owner, holder, exists);
-    }
-
-    /// Handles `LockHolder`, in which raftd names the process that holds a lock.  That is needed
-    /// only if the previous fused has not saved the process.  The mount's own locks have none.
-    pub(in crate::ops) fn on_lock_holder(&self, ino: InodeNo, owner: u64, pid: u32) {
-        let mut state = lock(&self.state);
-        let is_known = state.locks.owners.processes_of(ino, owner).next().is_some();
-        if !is_known && owner != EXEC_OWNER && owner != GUARD_OWNER {
-            self.add_holder(&mut state, ino, owner, self.find_holder(pid));
-        }
     }
 
     /// Whether `fence` refuses the changes of a certain process.  `is_holder` tells whether that

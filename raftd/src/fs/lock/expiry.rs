@@ -47,8 +47,6 @@ use common::fs::{FsError, InodeNo, SessionId};
 use common::lock::LockRange;
 use std::collections::BTreeSet;
 
-/// The cluster version that replaced `Op::ExpireLocks` and `Op::ResetLocks`, which drop all locks.
-pub const LAPSE_SINCE: u16 = 18;
 /// The first cluster version in which `Fence::Database` applies.
 const UNLINK_FENCED_SINCE: u16 = 17;
 /// The first cluster version in which a rival fences the whole session.

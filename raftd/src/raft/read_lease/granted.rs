@@ -179,9 +179,9 @@ impl GrantedLeases {
     }
 
     /// In log order: tells the write sets what an entry has renamed, linked or delegated.
-    pub fn applied(&self, meta: &Meta, changes: &[Change]) {
+    pub fn applied(&self, changes: &[Change]) {
         for (write_set, _) in self.table.lock().readers.values_mut() {
-            write_set.note_applied(meta, changes);
+            write_set.note_applied(changes);
         }
     }
 

@@ -42,7 +42,7 @@
 use crate::env::clock::Instant;
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Class, Op};
-use crate::fs::{Change, batch, delegation, inode, member, revoked};
+use crate::fs::{Change, batch, delegation, revoked};
 use crate::meta::{Meta, MetaError, View};
 use std::time::Duration;
 
@@ -54,9 +54,6 @@ const RANGES_MAX: usize = 256;
 /// `rm -r` and `chmod -R` then wait for the other nodes only a few times in each block.
 const BLOCK_CHANGES: usize = 4;
 const BLOCK: u64 = 256;
-/// Before this cluster version, moving a directory adds all inodes.  An older node checks whether a
-/// file handle is inside its subtree mount after a read barrier for that inode alone.
-const NARROW_MOVES_SINCE: u16 = 19;
 
 /// The last index of the leader's log, and its applied index.
 #[derive(Clone, Copy, Default)]
@@ -204,24 +201,21 @@ impl WriteSet {
 
     /// Adds the inodes that an applied entry has delegated.  Carries those that it has renamed or
     /// linked over from the closed period: a later entry, already logged, may reach them by their
-    /// new name.  Before `NARROW_MOVES_SINCE`, a moved directory adds all inodes.
-    pub fn note_applied(&mut self, meta: &Meta, changes: &[Change]) {
+    /// new name.
+    pub fn note_applied(&mut self, changes: &[Change]) {
         for change in changes {
             if let Change::Delegated(granted) = change {
                 self.add(&self.unallocated.clone());
                 self.add(&granted.scope);
             }
         }
-        let named = possibly_named(meta, changes);
+        let named = possibly_named(changes);
         // Even if the set has all inodes: a lease from before that may still cover a renamed one.
         if let Some(closed) = &self.closed {
             let renamed = intersection(&named, &closed.renamed);
             let changed = intersection(&named, &closed.scope);
             self.renamed.add_within(&renamed, RANGES_MAX);
             self.add(&changed);
-        }
-        if named.is_all() {
-            self.scope = named;
         }
     }
 
@@ -230,9 +224,8 @@ impl WriteSet {
     }
 }
 
-/// The inodes to which an entry with these `changes` may have given a new name.  Before
-/// `NARROW_MOVES_SINCE`, that is all inodes if it has moved a directory.
-fn possibly_named(meta: &Meta, changes: &[Change]) -> InodeSet {
+/// The inodes to which an entry with these `changes` may have given a new name.
+fn possibly_named(changes: &[Change]) -> InodeSet {
     // A directory whose entries have changed has no new name itself, unless it has lost one.
     let parents = InodeSet::of(changes.iter().filter_map(|change| match change {
         Change::Entry { parent, .. } => Some(*parent),
@@ -242,18 +235,10 @@ fn possibly_named(meta: &Meta, changes: &[Change]) -> InodeSet {
     if parents.is_empty() {
         return named;
     }
-    let v = meta.read();
-    let has_moved = |ino| match inode::get(&v, ino) {
-        Ok(inode) => inode.is_some_and(|inode| inode.is_dir() && inode.nlink > 0),
-        Err(_) => true,
-    };
     for change in changes {
         match change {
             Change::Inode { ino, .. } if !parents.contains(*ino) => {
                 named.add(&InodeSet::of([*ino]))
-            }
-            Change::Entry { lost, .. } if !has_narrow_moves(&v) && lost.is_some_and(has_moved) => {
-                return InodeSet::all();
             }
             Change::Entry { lost, .. } => named.add(&InodeSet::of(*lost)),
             _ => {}
@@ -304,12 +289,6 @@ fn delegated(v: &View<'_>) -> Result<InodeSet, MetaError> {
     Ok(held)
 }
 
-/// Whether the cluster version lets the move of a directory exclude only the inodes that it changes
-/// from leases, instead of all inodes.
-fn has_narrow_moves(v: &View<'_>) -> bool {
-    member::cluster_version(v).is_ok_and(|version| version >= NARROW_MOVES_SINCE)
-}
-
 /// The inodes that leases must give up before `op` is logged, apart from new inodes.  None
 /// for locks and housekeeping, and for a batch under a write delegation, whose inodes no lease
 /// covers.  All inodes for any other operation that reads must observe.
@@ -319,7 +298,6 @@ fn may_change(v: &View<'_>, op: &Op) -> Option<InodeSet> {
         Class::Locking(ino) => ino.map(|ino| InodeSet::of([ino])),
         Class::Delegate(Some(scope)) if scope.ranges() <= RANGES_MAX => Some(scope.clone()),
         _ if !op.is_mutation() => op.is_visible().then(InodeSet::all),
-        _ if has_narrow_moves(v) => Some(or_all(InodeSet::touched_directly(v, op))),
-        _ => Some(or_all(InodeSet::touched(v, op))),
+        _ => Some(or_all(InodeSet::touched_directly(v, op))),
     }
 }

@@ -25,7 +25,7 @@
 //!     37       4  crc32c of that
 //! ```
 //!
-//! Release 0.3.0 reads and writes only the first 29 bytes, and leaves the rest.
+//! A file of release 0.3.0 has only the first 29 bytes.
 //!
 //! The file is not synced.  If it is stale, missing or damaged, the scrub only repeats some work,
 //! and reports an earlier pass or none.

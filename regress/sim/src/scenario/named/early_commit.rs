@@ -18,7 +18,6 @@
 //!
 //! | Condition | Scenario |
 //! | --- | --- |
-//! | the cluster version has the messages | `awaits_cluster_version` |
 //! | the leader has its lease | `offer_without_quorum` |
 //! | the node that offers still leads | `offer_during_transfer` |
 //! | the leader has flushed the entry | `awaits_leaders_flush` |
@@ -68,13 +67,12 @@ use common::ctl::{CtlRep, CtlReq, Role};
 use common::fs::{InodeNo, KillPriv};
 use common::msg::{ChannelKind, FsOp, LookedUp};
 use common::snapshot::Schedule;
+use raftd::peer::handshake::VERSIONS;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 
-/// The first cluster version with early commits.
-const SINCE: u16 = 19;
 const ROUND_TRIP: Duration = ms(40);
 /// Time for the nodes to measure a new distance.
 const SETTLE_TIME: Duration = secs(4);
@@ -83,7 +81,7 @@ const OBSERVED_FOR: Duration = ms(400);
 
 pub const SCENARIOS: &[Scenario] = scenarios![
     early_commit_is_seen_everywhere,
-    early_commit_awaits_cluster_version,
+    early_commit_at_lowest_version,
     early_commit_awaits_leaders_flush,
     early_commit_with_five_voters,
     early_commit_on_learner,
@@ -281,24 +279,23 @@ fn early_commit_is_seen_everywhere() {
     test.cluster.finish();
 }
 
-/// A node of the previous release would close the connection on a request for an offer.
-fn early_commit_awaits_cluster_version() {
+/// Early commits go on while an upgrade is incomplete, and after it.
+fn early_commit_at_lowest_version() {
     let (cluster, outage) = Cluster::form_at_lowest_version();
     let test = Test::on(cluster);
     let cluster = &test.cluster;
     let proposer = cluster.node(test.proposer);
     let version = || proposer.summary().expect("status").version;
-    if version() >= SINCE {
+    if version() != *VERSIONS.start() {
         fail!("scenario: the cluster version is {}", version());
     }
-    // The leader does not check the version, so it would grant a request.
-    if test.commits_early() {
-        fail!("early commit: at cluster version {}", version());
+    if !test.commits_early() {
+        fail!("early commit: none at cluster version {}", version());
     }
 
     cluster.heal(outage);
     cluster.await_role(&cluster.node(3), Voter);
-    await_that("new cluster version", || version() >= SINCE);
+    await_that("new cluster version", || version() == *VERSIONS.end());
     if !test.commits_early() {
         fail!("early commit: none at cluster version {}", version());
     }
