@@ -305,6 +305,8 @@ impl Promised {
         self.add_if(libc::SYS_clone, &[arg_bits_equal(0, thread, thread)])?;
         let own = std::process::id();
         self.add_if(libc::SYS_tgkill, &[arg_equals(0, own)])?;
+        // musl's raise(3).  The call names no process, so only the main thread is known to be ours.
+        self.add_if(libc::SYS_tkill, &[arg_equals(0, own)])?;
         // Limits are read, never set.
         self.add_if(libc::SYS_prlimit64, &[(2, Qword, Eq, 0)])?;
         for option in [libc::PR_SET_NAME, libc::PR_SET_VMA] {
@@ -366,7 +368,8 @@ fn arg_bits_equal(arg: u8, mask: c_int, value: c_int) -> Condition {
 
 /// The condition that the open(2) flags in argument number `arg` cannot change a file.
 fn opens_for_reading(arg: u8) -> Condition {
-    let write = libc::O_ACCMODE | libc::O_CREAT | libc::O_TRUNC;
+    // Not O_ACCMODE, which includes O_PATH in musl.
+    let write = libc::O_WRONLY | libc::O_RDWR | libc::O_CREAT | libc::O_TRUNC;
     arg_bits_equal(arg, write, libc::O_RDONLY)
 }
 
@@ -376,6 +379,8 @@ mod tests {
     use nix::sys::signal::Signal;
     use nix::sys::wait::{WaitStatus, waitpid};
     use nix::unistd::Pid;
+    use std::os::unix::process::ExitStatusExt;
+    use std::process::Command;
 
     /// Makes `call` in a child under `filters`.  Returns the errno, or the signal that killed it.
     fn end(filters: &[BpfProgram], call: c_long) -> Result<i32, Signal> {
@@ -383,12 +388,21 @@ mod tests {
     }
 
     fn end_with(filters: &[BpfProgram], call: c_long, third: c_int) -> Result<i32, Signal> {
+        end_with_args(filters, call, [0, 0, third])
+    }
+
+    fn end_with_args(
+        filters: &[BpfProgram],
+        call: c_long,
+        args: [c_int; 3],
+    ) -> Result<i32, Signal> {
+        let [first, second, third] = args;
         // SAFETY: the child only makes system calls, reads only the filters, and ends in _exit.
         let pid = unsafe {
             match libc::fork() {
                 0 => {
                     let installed = filters.iter().all(|filter| tool::install(filter).is_ok());
-                    let done = libc::syscall(call, 0, 0, third, 0, 0, 0);
+                    let done = libc::syscall(call, first, second, third, 0, 0, 0);
                     let errno = if done < 0 { nix::Error::last_raw() } else { 0 };
                     libc::_exit(if installed { errno } else { -1 })
                 }
@@ -437,6 +451,32 @@ mod tests {
         let terminates = end_with(&filters, libc::SYS_tgkill, libc::SIGTERM);
         assert_eq!(terminates, Ok(libc::ENOSYS));
         assert_eq!(end(&filters, libc::SYS_pidfd_send_signal), Ok(libc::ENOSYS));
+    }
+
+    #[test]
+    fn tkill_reaches_only_the_main_thread() {
+        for filters in [filters("stdio holders", None), tool::filters("stdio")] {
+            let filters = filters.unwrap();
+            let probe = |id: Pid| end_with_args(&filters, libc::SYS_tkill, [id.as_raw(), 0, 0]);
+            assert_eq!(probe(Pid::this()), Ok(0));
+            assert_eq!(probe(Pid::parent()), Ok(libc::ENOSYS));
+        }
+    }
+
+    /// Runs itself again, as the process that aborts.
+    #[test]
+    fn any_thread_can_abort() {
+        const IS_CHILD: &str = "DFSD_TEST_ABORTS";
+        if std::env::var_os(IS_CHILD).is_some() {
+            // No core file.
+            nix::sys::prctl::set_dumpable(false).unwrap();
+            restrict("stdio", None).unwrap();
+            std::thread::spawn(std::process::abort).join().unwrap();
+        }
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        child.arg("any_thread_can_abort").env(IS_CHILD, "yes");
+        let status = child.output().unwrap().status;
+        assert_eq!(status.signal(), Some(libc::SIGABRT));
     }
 
     #[test]

@@ -143,3 +143,29 @@ pub fn act_by_default(signal: Signal) -> io::Result<()> {
     unsafe { sigaction(signal, &handled)? };
     Ok(sent?)
 }
+
+/// Replaces musl's abort(3), for Rust's library and for LMDB.  That one uses tkill(2), which
+/// seccomp.rs can allow only for the main thread.  Any other thread would die of SIGSEGV instead,
+/// with all signals blocked, so that no handler (fault.rs) would run.
+#[cfg(target_env = "musl")]
+#[unsafe(no_mangle)]
+extern "C" fn abort() -> ! {
+    let raise = || {
+        let _ = SigSet::from(Signal::SIGABRT).thread_unblock();
+        // SAFETY: these calls take only numbers.
+        unsafe {
+            libc::syscall(
+                libc::SYS_tgkill,
+                libc::getpid(),
+                libc::gettid(),
+                libc::SIGABRT,
+            )
+        };
+    };
+    raise();
+    // The signal is ignored, or its handler has returned.
+    let _ = default(Signal::SIGABRT);
+    raise();
+    // SAFETY: _exit(2) may be called at any time.
+    unsafe { libc::_exit(127) }
+}
