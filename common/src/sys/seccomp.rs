@@ -473,7 +473,7 @@ mod tests {
             restrict("stdio", None).unwrap();
             std::thread::spawn(std::process::abort).join().unwrap();
         }
-        let mut child = Command::new(std::env::current_exe().unwrap());
+        let mut child = Command::new(crate::sys::process::current_exe().unwrap());
         child.arg("any_thread_can_abort").env(IS_CHILD, "yes");
         let status = child.output().unwrap().status;
         assert_eq!(status.signal(), Some(libc::SIGABRT));
