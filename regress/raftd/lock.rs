@@ -334,6 +334,30 @@ fn owners_exclude_each_other() {
 }
 
 #[test]
+fn a_test_finds_the_lowest_conflict() {
+    let mut t = Tree::new();
+    t.locks(A, 0, range(30, 39), Exclusive);
+    t.locks(B, 0, range(20, 24), Exclusive);
+    t.locks(A, 0, range(10, 14), Shared);
+    t.locks(C, 0, range(0, 4), Exclusive);
+    let lowest = |start, kind| {
+        let request = LockRequest {
+            owner: C.2,
+            pid: 0,
+            range: range(start, 99),
+            kind,
+        };
+        let found = lock::test(&t.meta.read(), t.files[0], t.owner(C), &request);
+        found.unwrap().map(|lock| lock.range)
+    };
+    assert_eq!(lowest(0, Exclusive), Some(range(10, 14)));
+    assert_eq!(lowest(0, Shared), Some(range(20, 24)));
+    assert_eq!(lowest(22, Exclusive), Some(range(20, 24)));
+    assert_eq!(lowest(25, Exclusive), Some(range(30, 39)));
+    assert_eq!(lowest(40, Exclusive), None);
+}
+
+#[test]
 fn waiters_are_granted_in_order() {
     let mut t = Tree::new();
     let all = range(0, u64::MAX);

@@ -240,14 +240,19 @@ pub fn list(v: &View<'_>) -> MetaResult<Vec<(InodeNo, InodeLocks)>> {
     v.range(&[], &[LOCKS])?.map(|item| record(item?)).collect()
 }
 
-/// Returns a held lock that would block the request, as F_GETLK does.
+/// Of the held locks that would block the request, returns the one with the lowest start.  A program
+/// can then list all locks with F_GETLK, by asking again from the end of each answer.
 pub fn test(
     v: &View<'_>,
     ino: InodeNo,
     owner: LockOwner,
     request: &LockRequest,
 ) -> MetaResult<Option<Lock>> {
-    Ok(get(v, ino)?.conflict(&request.lock(owner, 0)).copied())
+    let wanted = request.lock(owner, 0);
+    let held = get(v, ino)?.held.into_iter();
+    Ok(held
+        .filter(|l| l.conflicts(&wanted))
+        .min_by_key(|l| l.range.start))
 }
 
 /// The nodes that hold locks which would block the request.

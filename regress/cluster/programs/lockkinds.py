@@ -38,6 +38,13 @@ def command_gets_lock():
     words = dfsctl(3, "lock", "-w", "0", f"{C}/f", "true")
     return subprocess.run(words, stderr=subprocess.DEVNULL, check=False).returncode == 0
 
+# F_GETLK reports the lowest conflicting lock, not the oldest.
+a.must("lock", "ex", 10, 5)
+a.must("lock", "sh", 1, 5)
+same(b.do("test", "ex"), "sh 1 5 0")
+same(b.do("test", "ex", 6, 0), "ex 10 5 0")
+a.must("lock", "un")
+
 # Each kind excludes only itself, also on one descriptor.
 a.must("flock", "ex")
 same(b.do("test", "ex"), "un")

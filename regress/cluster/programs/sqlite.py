@@ -160,6 +160,20 @@ checkpointer.must("lock", "ex", 121, 1, want="EAGAIN")
 writer.must("lock", "un", 120, 1)
 checkpointer.must("lock", "ex", 121, 1)
 writer.must("lock", "ex", 120, 1, want="EAGAIN")
+
+# F_GETLK finds the lowest of the locks that the mount grants itself, also in a range beyond them.
+checkpointer.must("lock", "un", 121, 1)
+checkpointer.must("lock", "ex", 126, 2)
+checkpointer.must("lock", "sh", 124, 2)
+same(writer.do("test", "ex", 123, 5), "sh 124 2 0")
+same(writer.do("test", "sh", 123, 5), "ex 126 2 0")
+same(writer.do("test", "ex", 125, 1), "sh 124 2 0")
+same(writer.do("test", "ex", 123, 1), "un")
+checkpointer.must("lock", "ex", 200, 1)
+same(writer.do("test", "ex", 0, 0), "sh 124 2 0")
+checkpointer.must("lock", "ex", 10, 1)
+same(writer.do("test", "ex", 0, 0), f"ex 10 1 {checkpointer.pid}")
+same(checkpointer.do("test", "ex", 120, 8), "un")
 for locker in checkpointer, writer, log:
     locker.end()
 

@@ -335,8 +335,8 @@ impl Ops {
         }
     }
 
-    /// Handles GETLK: replies with a lock that conflicts with `lock_in`, if there is one.  The
-    /// mount itself answers some of SQLite's probes; raftd answers all others.
+    /// Handles GETLK: replies with the lowest lock that conflicts with `lock_in`, if there is one.
+    /// The mount itself answers some of SQLite's probes; raftd answers all others.
     pub fn test_lock(&self, cred: Cred, lock_in: LockIn, reply: Reply<Option<LockInfo>>) {
         let op = FsOp::TestLock {
             ino: lock_in.ino,
@@ -345,8 +345,10 @@ impl Ops {
             kind: lock_in.kind,
         };
         let state = lock(&self.state);
+        // raftd does not know the locks that the mount grants itself.
+        let local = state.index_conflict(&lock_in);
         let answer = if state.is_index_lock(lock_in.ino, lock_in.range) {
-            Some(Ok(state.index_conflict(&lock_in)))
+            Some(Ok(local))
         } else if state.would_join_failed_index(&lock_in) {
             Some(Err(Errno::EIO))
         } else {
@@ -372,7 +374,10 @@ impl Ops {
             return reply(answer);
         }
         self.request(cred, op, move |_, response| match response.result {
-            Ok(FsRep::Lock(found)) => reply(Ok(found)),
+            Ok(FsRep::Lock(found)) => reply(Ok(found
+                .into_iter()
+                .chain(local)
+                .min_by_key(|it| it.range.start))),
             Ok(_) => unexpected_response(),
             Err(e) => reply(Err(errno(e))),
         });

@@ -37,7 +37,8 @@ impl State {
         range.is_within(&TRANSACTION) && self.log_of(ino).is_some_and(is_user)
     }
 
-    /// Describes a lock of another owner that conflicts with `request`, if there is any.
+    /// Of the locks on an SQLite index that this mount has granted to other owners, describes the
+    /// lowest that conflicts with `request`.
     pub(super) fn index_conflict(&self, request: &LockIn) -> Option<LockInfo> {
         let LockIn { ino, mut range, .. } = *request;
         // A rebuild needs both.  Their two holders would wait for each other.
@@ -45,20 +46,39 @@ impl State {
         if turn.is_some_and(|turn| turn.awaits_rebuild) && [WRITE, CHECKPOINT].contains(&range) {
             range = LockRange::new(WRITE.start, CHECKPOINT.end);
         }
-        let is_held = |kind: &LockKind| {
-            let mut holders = self
-                .locks
-                .owners
-                .holders_of(ino, recorded_range(range, *kind));
-            holders.any(|owner| owner != request.owner)
+        let owners = &self.locks.owners;
+        let lock_at = |byte| {
+            let blocker = if request.kind == Exclusive {
+                Shared
+            } else {
+                Exclusive
+            };
+            let holders =
+                owners.holders_of(ino, recorded_range(LockRange::new(byte, byte), blocker));
+            let others = holders.filter(|owner| *owner != request.owner);
+            let locks = others.filter_map(|owner| self.index_lock_at(ino, owner, byte));
+            locks.min_by_key(|lock| lock.range.start)
         };
-        let kinds = [
-            Some(Exclusive),
-            (request.kind == Exclusive).then_some(Shared),
-        ];
-        let kind = kinds.into_iter().flatten().find(is_held)?;
+        (range.start.max(TRANSACTION.start)..=range.end.min(TRANSACTION.end)).find_map(lock_at)
+    }
+
+    /// The lock that `lock_index` has granted to `owner` on `byte`, with all adjacent bytes that it
+    /// holds in the same kind.
+    fn index_lock_at(&self, ino: InodeNo, owner: u64, byte: u64) -> Option<LockInfo> {
+        let kind_at = |byte| {
+            let recorded = |kind| recorded_range(LockRange::new(byte, byte), kind);
+            let holds = |kind: &LockKind| self.locks.owners.holds(ino, owner, recorded(*kind));
+            [Exclusive, Shared].into_iter().find(holds)
+        };
+        let kind = kind_at(byte)?;
+        let is_same = |byte: &u64| kind_at(*byte) == Some(kind);
+        let start = (TRANSACTION.start..=byte)
+            .rev()
+            .take_while(is_same)
+            .last()?;
+        let end = (byte..=TRANSACTION.end).take_while(is_same).last()?;
         Some(LockInfo {
-            range,
+            range: LockRange::new(start, end),
             kind,
             pid: 0,
         })
