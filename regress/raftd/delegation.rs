@@ -330,8 +330,8 @@ fn moving_a_directory_is_blocked() {
     assert_eq!(moved, Verdict::Done(Ok(Reply::Done)));
 }
 
-/// A cluster version at which moving a directory changes all inodes for a lease, and the newest.
-const LEVELS: [u16; 2] = [SINCE, *VERSIONS.end()];
+/// The cluster versions at which this release grants leases.
+const LEVELS: [u16; 2] = [*VERSIONS.start(), *VERSIONS.end()];
 
 /// Simulates a leader that applies `log` late and keeps granting read leases, and a follower that
 /// applies each entry at once.  The leases are for the node with session `reader`, which checks its
@@ -361,12 +361,7 @@ fn lead(log: &[Entry], seed: u64, reader: SessionId, level: u16) -> usize {
         let ops = Vec::from_iter((!is_own).then_some(&op));
         let may = busy.note_proposed(&leader.t.meta, &ops, by_reader, now);
         leases.retain(|except| except.covers(&may));
-        let footprint = if level == SINCE {
-            InodeSet::touched
-        } else {
-            InodeSet::touched_directly
-        };
-        let touched = footprint(&follower.t.meta.read(), &entry.cmd.op).unwrap();
+        let touched = InodeSet::touched_directly(&follower.t.meta.read(), &entry.cmd.op).unwrap();
         let new = superblock::load(&follower.t.meta.read()).unwrap().next_ino;
         let is_predicted = |ino: &InodeNo| {
             let scope = InodeSet::of([*ino]);
@@ -400,7 +395,7 @@ fn lead(log: &[Entry], seed: u64, reader: SessionId, level: u16) -> usize {
             let Entry { cmd, answered } = &log[leader.applied];
             let changes = leader.apply(log).unwrap();
             if answered.is_some() || !cmd.op.is_self_contained() {
-                busy.note_applied(&leader.t.meta, &changes);
+                busy.note_applied(&changes);
             }
             unapplied.pop_front();
         }
@@ -469,7 +464,7 @@ fn a_renamed_file_is_remembered_while_all_inodes_are_excluded() {
     busy.note_proposed(&t.meta, &[&second], true, at(1));
     busy.note_unpredictable(at(1));
     let changes = t.effects(first).changes;
-    busy.note_applied(&t.meta, &changes);
+    busy.note_applied(&changes);
     // The period of the first rename is dropped, and that of the second is closed.
     grant(&mut busy, &t, 2, 1, at(2));
     grant(&mut busy, &t, 2, 1, at(2));
