@@ -111,11 +111,15 @@ class Machine:
         """Runs a script before the first boot."""
         quietly("chroot", self.root, "sh", "-ec", script, **ENVIRONMENT)
 
-    def attempt(self, script: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+    def command(self, script: str) -> list[str]:
+        """Returns the command on the host that runs a script in the machine."""
         enter = ["nsenter", f"--target={self.init}", "-m", "-u", "-i", "-n", "-p", "-r", "-w"]
+        return [*enter, "sh", "-ec", script]
+
+    def attempt(self, script: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         try:
             return subprocess.run(
-                [*enter, "sh", "-ec", script],
+                self.command(script),
                 input=stdin,
                 env=ENVIRONMENT,
                 capture_output=True,
