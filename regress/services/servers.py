@@ -94,7 +94,7 @@ ExecStop=cp /proc/sys/kernel/random/boot_id /srv/stopped.%H
 def prepare_given() -> None:
     """Fills the directory that all machines see as /given, except for the packages."""
     GIVEN.mkdir(parents=True)
-    for program in "load.py", "rows.py":
+    for program in "load.py", "rows.py", "tdb_client.py":
         shutil.copy(Path(__file__).with_name(program), GIVEN)
     quietly(
         *("openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=test"),
