@@ -70,6 +70,7 @@ thorough: setup before
 	PROFILE=sim sh sim/run named-more
 	PROFILE=sim SEEDS=2000 $(MAKE) sim
 	OPS=100000 sh cluster/fsx.sh
+	SEEDS=$${SEEDS:-200} sh cluster/python cluster/programs/durability.py
 	RECORDS=10000 sh cluster/append.sh
 	ENTRIES=1000000 sh cluster/listing.sh
 	ENTRIES=300000 sh cluster/names.sh

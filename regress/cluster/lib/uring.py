@@ -12,7 +12,7 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""uring.py: calls by path through io_uring, which the kernel makes in threads of its own."""
+"""uring.py: calls by path and writes through io_uring, which the kernel makes in threads of its own."""
 
 import ctypes
 import mmap
@@ -24,6 +24,7 @@ from nodes import AT_FDCWD, libc
 
 SETUP, ENTER = 425, 426
 OPENAT, RENAMEAT, UNLINKAT, MKDIRAT, SYMLINKAT, LINKAT, SETXATTR = 18, 35, 36, 37, 38, 39, 42
+WRITE = 23
 AT_REMOVEDIR = 0x200
 IOSQE_ASYNC = 16
 SQES_OFFSET = 1 << 28
@@ -40,14 +41,20 @@ def syscall(*args):
 
 
 def submit(opcode, *strings, length=0, flags=0):
-    """Runs one request.  The strings go into addr, addr2 and addr3."""
+    """Runs one request by path.  The strings go into addr, addr2 and addr3."""
     buffers = [ctypes.create_string_buffer(os.fsencode(string)) for string in strings]
     first, second, third = [*map(ctypes.addressof, buffers), 0, 0][:3]
+    result = run(opcode, AT_FDCWD, second, first, length, flags, third)
+    return result if opcode == OPENAT else None
+
+
+def run(opcode, *fields):
+    """Runs one request and returns its result.  The fields are fd, off, addr, len, flags and addr3."""
     params = ctypes.create_string_buffer(120)
     ring = syscall(SETUP, 1, ctypes.addressof(params))
     tail, completions = OFFSETS.unpack_from(params)
     with mmap.mmap(ring, 4096) as queues, mmap.mmap(ring, 64, offset=SQES_OFFSET) as entry:
-        SQE.pack_into(entry, 0, opcode, IOSQE_ASYNC, AT_FDCWD, second, first, length, flags, third)
+        SQE.pack_into(entry, 0, opcode, IOSQE_ASYNC, *fields)
         struct.pack_into("I", queues, tail, 1)
         syscall(ENTER, ring, 1, 0, 0, 0, 0)
         select.select([ring], [], [])
@@ -55,7 +62,12 @@ def submit(opcode, *strings, length=0, flags=0):
     os.close(ring)
     if result < 0:
         raise OSError(-result, os.strerror(-result))
-    return result if opcode == OPENAT else None
+    return result
+
+
+def pwrite(fd, data, offset):
+    buffer = ctypes.create_string_buffer(data)
+    return run(WRITE, fd, offset, ctypes.addressof(buffer), len(data), 0, 0)
 
 
 def open_path(path, flags):
