@@ -14,6 +14,7 @@
 
 """calls.py: processes that make the system calls of the model, one at a time and on request."""
 
+import contextlib
 import ctypes
 import errno
 import fcntl
@@ -23,12 +24,10 @@ import os
 import resource
 import signal
 import struct
-import traceback
 
 import uring
-from nodes import LIMIT, check, libc
-
 from durability.layout import SLOT_SIZE
+from nodes import LIMIT, check, libc, report
 
 IO_SETUP, IO_SUBMIT, IO_GETEVENTS = {"x86_64": (206, 209, 208)}.get(os.uname().machine, (0, 2, 4))
 IOCB_CMD_PWRITE = 1
@@ -210,12 +209,12 @@ def supervise(connection):
     while True:
         if os.fork() == 0:
             try:
-                serve(connection)
-            except (EOFError, ConnectionError):
-                pass
-            except Exception:
-                traceback.print_exc()
-            os._exit(1)
+                with contextlib.suppress(EOFError, ConnectionError):
+                    serve(connection)
+                os._exit(1)
+            finally:
+                report()
+                os._exit(1)
         status = os.waitstatus_to_exitcode(os.wait()[1])
         death = {0: "exited", -signal.SIGBUS: "SIGBUS"}.get(status, "crashed")
         connection.send((death, status))

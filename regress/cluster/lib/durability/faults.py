@@ -19,11 +19,10 @@ import os
 import time
 
 import restarts
+from durability.calls import Process
 from files import does
 from lockers import TAKES_OVER
 from nodes import LIMIT, MOUNTS, eventually, retry, same
-
-from durability.calls import Process
 
 # dfsd replaces a mount whose fused keeps crashing within this many seconds of its start.
 CRASH_LOOP = 11

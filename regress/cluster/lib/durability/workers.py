@@ -17,10 +17,9 @@
 import os
 import random
 
-from nodes import MOUNTS
-
 from durability.calls import Process
 from durability.layout import SHARED_SLOTS, SLOT_SIZE, own_slots, versions_in
+from nodes import MOUNTS
 
 # The ways to use a descriptor: its flags, and the paths of its writes.
 MODES = {
