@@ -20,7 +20,7 @@ random choices, but not the timing, so a failure may need several runs.  The par
 lib/durability: begin with layout.py for the files, and rules.py for the invariant."""
 
 # setup: [ "$(uname -s)" = Linux ] || skip "needs cluster-wide locks and partitions"
-# setup: export SEED="${SEED:-1}" SEEDS="${SEEDS:-5}"
+# setup: export SEED="${SEED:-1}" SEEDS="${SEEDS:-7}"
 # cluster_up 3 -g "lock lease 5" -o "timeout 15"
 # time limit: (3 + SEEDS) * LIMIT
 
@@ -66,7 +66,7 @@ class Load:
             file.create(STEADY_NODE)
         everybody = [Worker(number, process, self.files, self.history, seed) for number, process in enumerate(PROCESSES)]
         self.workers, self.checkpointers = everybody[:WORKERS], everybody[WORKERS:]
-        self.planned, self.running = [], []
+        self.planned, self.running, self.still_failing = [], [], []
 
     def open_checkpointers(self):
         """Some files have a descriptor on a mount that stays open, and is synced only at the end."""
@@ -104,7 +104,9 @@ class Load:
             retry(lambda mount=mount: put(f"{mount}/probe", b"x") is None, f"write on {mount} after the faults")
         for checkpointer in self.checkpointers:
             if checkpointer.opened:
-                checkpointer.sync()
+                # A loss is reported once.  Only a failed writeback makes a descriptor fail for good.
+                if all(checkpointer.call("fsync")[0].error for _ in range(3)) and not checkpointer.file.is_mapped:
+                    self.still_failing.append(checkpointer.file.path(checkpointer.node))
                 checkpointer.leave()
         last = self.workers[:len(NODES)]
         for worker in last:
@@ -167,6 +169,8 @@ def run_seed(seed):
     judges = [Judge([event for event in events if event.file is file]) for file in load.files]
     promised = [write for judge in judges for write, promise in judge.promises.items() if promise]
     failures = {problem: problem for problem in shortcomings(calm, events, promised)}
+    if load.still_failing:
+        failures["fsync keeps failing"] = f"fsync keeps failing after the faults: {load.still_failing}"
     for judge in judges:
         for violation in judge.violations():
             kind = f"{violation.kind} ({violation.write.file.kind} file)"
