@@ -164,7 +164,8 @@ def bystander(machines: list[Machine]) -> None:
             panics = machine.journal("--unit=bystander", since).count("PANIC:")
             print(f"bystander: cut {number}: {evicted} pages evicted, {panics} PANIC", flush=True)
             check_counters(machine, number)
-            check(evicted, f"cut {number}: no page was evicted")
+            # A PANIC during the cut ends the backend, and its count with it.
+            check(evicted or panics, f"cut {number}: no page was evicted")
         machine.run(POSTGRES.check)
         machine.run("systemctl stop bystander")
         rivals[0].run(f"{PG_BIN}/pg_checksums --check {DATA}")
