@@ -29,6 +29,7 @@
 //! | `fs`, `lock`, `xattr` | IDs, attributes, errors and limits of the file system       |
 //! | `edit`                | the names, permissions and data that an operation changes   |
 //! | `early_reply`         | whether write(2) returns before the write is applied        |
+//! | `mask`                | the bytes that the writeback of a mapping stores            |
 //! | `acl`                 | the encoding of POSIX ACLs                                  |
 //! | `transaction`         | conditions and changes that are committed together          |
 //! | `snapshot`            | names, limits, inode numbers and listings of snapshots      |
@@ -79,6 +80,7 @@ pub mod load;
 pub mod lock;
 pub mod log;
 pub mod lookup;
+pub mod mask;
 pub mod msg;
 pub mod node_name;
 pub mod proc;

@@ -43,6 +43,7 @@ use crate::histogram::Latencies;
 use crate::imsg::message;
 use crate::load::{Query, Report, Traffic};
 use crate::lock::{LockInfo, LockKind, LockRange};
+use crate::mask::ByteMask;
 use crate::snapshot::{BackupOp, ClusterId, DataOwner, OpenSnapshot, OpenedSnapshot};
 use crate::transaction::{Abort, Transaction, TreePath};
 use crate::xattr::XattrMode;
@@ -306,6 +307,9 @@ pub enum FsOp {
         kill_priv: KillPriv,
         /// The caller waits for Rep.
         sync: bool,
+        /// The writeback of a mapping stores only these bytes, and none beyond the end of the file.
+        /// The others are the file's present ones, for a cluster version that has no masks.
+        mask: Option<ByteMask>,
     },
     /// Answered when all of this node's pending changes to the inode are applied.
     WaitPending {
@@ -465,6 +469,17 @@ pub enum FsOp {
     GetattrGate {
         ino: InodeNo,
     },
+    /// Answered with Mask: those of `len` bytes at `offset` whose last change came from outside
+    /// this mount, after data version `since`.  Fails with Io if that is no longer known.
+    RemoteBytes {
+        ino: InodeNo,
+        offset: u64,
+        len: u32,
+        since: u64,
+    },
+    /// Answered when all changes that this node has accepted are committed.  Fails if the mount
+    /// has a lost change that fsync(2) has yet to report.
+    Syncfs,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -482,10 +497,11 @@ pub enum RaftdToFused {
         cache: CacheGrant,
     },
     /// Invalidates the inode's cached attributes, and its data from the offset `data` on.  `index`
-    /// is the log entry that changed them.
+    /// is the log entry that changed them, and `version` the resulting data version.
     InvalInode {
         ino: InodeNo,
         data: Option<u64>,
+        version: u64,
         index: u64,
     },
     /// Invalidates a cached directory entry.  `lost` is the inode that it named.
@@ -515,7 +531,7 @@ pub enum RaftdToFused {
     LowSpace(bool),
     /// The owner's locks on the inode have expired.  A Drain with `mappings` follows.
     LockLost { ino: InodeNo, owner: u64 },
-    /// An acknowledged change to this open file is lost: its writers must get EIO.
+    /// An acknowledged change to this open file is lost: fsync(2) must report that.
     Lost { ino: InodeNo },
     /// Asks for Latencies.
     GetLatencies,
@@ -612,6 +628,8 @@ pub enum FsRep {
     Origin(Option<ClusterId>),
     /// None if a restore must copy the data.
     DataOwner(Option<DataOwner>),
+    /// Answers RemoteBytes.
+    Mask(ByteMask),
 }
 
 message!(FusedToRaftd, 5, {

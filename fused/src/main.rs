@@ -59,7 +59,8 @@
 //!    wait for a lock is unbounded (`ops::inflight`).  Signals end both (`ops::interrupt`).
 //! 2. A read waits for the earlier pending writes that it overlaps (`state::pending`).
 //! 3. A synchronous write is acknowledged only after it is applied.  If any other write fails
-//!    later, the next write, fsync or close on its handle reports the error (`ops::data::write`).
+//!    later, the file's handles report the error (`state::handle`).  A writeback stores only what
+//!    its mapping has changed, and its failure makes those handles fail (`ops::data::writeback`).
 //! 4. A response older than the last invalidation of its inode or name is not cached, and neither
 //!    is anything on a `strict` mount (`ops::coherence`).
 //! 5. A lookup is counted before the kernel gets the reply, and an invalidation of a counted inode

@@ -82,7 +82,7 @@ impl FsOp {
             Open { ino, .. } => pinning(read("open", ino, Applied)),
             Read { ino, .. } => read("read", ino, Data),
             Seek { ino, .. } => read("seek", ino, Data),
-            Checksums { ino, .. } => read("read", ino, Applied),
+            Checksums { ino, .. } | RemoteBytes { ino, .. } => read("read", ino, Applied),
             Readdir { ino, .. } => read("readdir", ino, Applied),
             ListTree { dir, .. } => read("readdir", dir, Tree),
             Statfs => read("statfs", ROOT, Tree),
@@ -120,6 +120,7 @@ impl FsOp {
             WaitPending { ino } => row("flush", ino, Class::Barrier),
             Close { ino } => row("close", ino, Class::Barrier),
             Fsync { ino } => row("fsync", ino, Class::Barrier),
+            Syncfs => row("fsync", ROOT, Class::Barrier),
             Release { ino } | Accessed { ino } => row("notice", ino, Class::Notice),
         }
     }

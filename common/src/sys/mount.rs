@@ -60,6 +60,9 @@ pub const LOSES_PARENTS: bool = cfg!(target_os = "openbsd");
 /// Whether the kernel caches the names and attributes of a FUSE mount.
 pub const CACHES_NAMES: bool = cfg!(target_os = "linux");
 
+/// Whether the kernel tells a FUSE server that a write is the writeback of a mapping.
+pub const MARKS_WRITEBACK: bool = cfg!(target_os = "linux");
+
 /// Whether the kernel can pass file locks to a FUSE server.
 pub const SENDS_LOCKS: bool = cfg!(target_os = "linux");
 

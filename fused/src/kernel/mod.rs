@@ -143,6 +143,8 @@ fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
         InitFlags::FUSE_READDIRPLUS_AUTO,
         InitFlags::FUSE_EXPLICIT_INVAL_DATA,
         InitFlags::FUSE_DONT_MASK,
+        // Without it, sync(2) and syncfs(2) send no request.
+        InitFlags::FUSE_HAS_SYNCFS,
         // The kernel enforces ACLs, and caches them until they are invalidated.
         InitFlags::FUSE_POSIX_ACL,
         InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,

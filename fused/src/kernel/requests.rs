@@ -343,9 +343,13 @@ impl Filesystem for Device {
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
         let reply = empty_reply(self.tag(req, ino, Class::Fsync), reply);
-        let file = (inode(ino), Fh(fh.0));
-        let reply = self.ops.interruptible_fsync(call(req), file, reply);
-        self.ops.fsync(self.cred(req), inode(ino), Fh(fh.0), reply);
+        self.ops
+            .fsync(call(req), self.cred(req), inode(ino), Fh(fh.0), reply);
+    }
+
+    fn syncfs(&self, req: &Request, ino: INodeNo, reply: ReplyEmpty) {
+        let reply = empty_reply(self.tag(req, ino, Class::Fsync), reply);
+        self.ops.syncfs(self.ops.interruptible(call(req), reply));
     }
 
     fn opendir(&self, req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {

@@ -21,7 +21,7 @@ use super::names::{EntryOut, ReaddirOut};
 use super::{AttrOut, Dentry, Ops, Reply};
 use crate::state::access::Access;
 use crate::util::lock;
-use common::fs::{Fh, FsError, InodeNo, Statfs, Time};
+use common::fs::{Fh, InodeNo, Statfs, Time};
 use common::lock::LockInfo;
 use std::sync::Arc;
 
@@ -164,20 +164,6 @@ impl Ops {
         self.or_clean_up(call, CallKind::Read, reply, move |ops, opened| {
             if let Some((fh, _)) = opened {
                 ops.releasedir(ino, fh);
-            }
-        })
-    }
-
-    /// Makes an FSYNC interruptible.  A write error that it cannot report goes back to the handle.
-    pub fn interruptible_fsync(
-        self: &Arc<Self>,
-        call: Call,
-        (ino, fh): (InodeNo, Fh),
-        reply: Reply<()>,
-    ) -> Reply<()> {
-        self.or_clean_up(call, CallKind::Repeatable, reply, move |ops, synced| {
-            if synced.is_none() {
-                lock(&ops.state).handles.fail(ino, Some(fh), FsError::Io);
             }
         })
     }

@@ -66,7 +66,12 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
             };
             ops.on_response(id, AsOf { index, cache }, result, dirs, (fd, data));
         }
-        RaftdToFused::InvalInode { ino, data, index } => ops.inval_inode(ino, data, index),
+        RaftdToFused::InvalInode {
+            ino,
+            data,
+            version,
+            index,
+        } => ops.inval_inode(ino, data, version, index),
         RaftdToFused::InvalEntry {
             parent,
             name,
@@ -129,7 +134,7 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
 
 impl Ops {
     /// Handles `Accepted`: raftd has queued a WRITE or SETATTR but not committed it.  The kernel is
-    /// answered now, except for a synchronous write; a later failure is stored in the handle.
+    /// answered now, except for a synchronous write; a later failure is stored for the file.
     pub fn on_accepted(&self, id: ReqId, attr: Option<Attr>) {
         let mut state = lock(&self.state);
         let Some(request) = state.inflight.get(id) else {
@@ -153,6 +158,7 @@ impl Ops {
                 let reply = setattr.acknowledge();
                 if let Some(inode) = state.inodes.get(attr.ino) {
                     inode.record_owner(&attr);
+                    inode.kernel_cache.size_bounds.include(attr.size);
                 }
                 drop(state);
                 if let Some(reply) = reply {

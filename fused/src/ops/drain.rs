@@ -92,7 +92,7 @@ impl Ops {
     fn after_changes_cease(&self, until: Instant, rounds: u32, then: Wake) {
         let check = move |ops: &Ops, _| {
             let changes = match ops.cache_mode() {
-                CacheMode::Kernel => lock(&ops.state).inflight.writebacks(),
+                CacheMode::Kernel => lock(&ops.state).data.writebacks(),
                 CacheMode::Fused => ops.calls.changes().len(),
             };
             if changes > 0 && Instant::now() < until {

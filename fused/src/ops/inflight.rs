@@ -121,14 +121,6 @@ impl Inflight {
         all
     }
 
-    /// The number of writebacks of mappings that are in flight.
-    pub fn writebacks(&self) -> usize {
-        let completions = self.table.values().map(|request| &request.completion);
-        completions
-            .filter(|it| matches!(it, Completion::Write(write) if write.fh.is_none()))
-            .count()
-    }
-
     /// Stores `then` until raftd has responded to all `requests`; `note_response` then returns it.
     pub fn add_waiter(&mut self, requests: BTreeSet<ReqId>, then: Wake) {
         self.waiters.push((requests, then));

@@ -26,10 +26,10 @@ use std::sync::{Arc, atomic::Ordering};
 use std::time::Instant;
 
 impl Ops {
-    /// Handles a change of `ino` by another mount at log `index`, of its data from offset `data`.
-    /// Drops fused's cached state, and notifies Linux if it may cache the inode.  A file just
+    /// Handles a change of `ino` by another mount at log `index`, of its data from offset `data`,
+    /// which then has this `version`.  Drops fused's cached state, and notifies Linux if it may cache the inode.  A file just
     /// created here is invalidated again later: the creating reply may overwrite the first.
-    pub fn inval_inode(&self, ino: InodeNo, data: Option<u64>, index: u64) {
+    pub fn inval_inode(&self, ino: InodeNo, data: Option<u64>, version: u64, index: u64) {
         let mut state = lock(&self.state);
         let next = state.prune_changes();
         state.changes.record_inode(ino, index, next);
@@ -37,6 +37,9 @@ impl Ops {
         if let Some(inode) = state.inodes.get(ino) {
             inode.has_xattrs = None;
             inode.reset_atime();
+            if data.is_some() {
+                inode.note_remote_version(version);
+            }
         }
         state
             .inodes
@@ -60,6 +63,7 @@ impl Ops {
             Some(from) if !cacheable => self.invalidate_pages(&mut state, ino, from),
             data => self.drop_cached_inode(&mut state, ino, data),
         }
+        self.catch_up_pages(&mut state, ino);
         if has_attrs && state.names.gates.has_lapsed() && !state.inodes.is_dir(ino) {
             self.hold_gates_for(&mut state, ino);
         }
@@ -153,6 +157,20 @@ impl Ops {
         }
         let id = self.defer_reply(&mut lock(&self.state), ticket, then);
         if !self.invalidations.defer_for_inode(ino, id) {
+            self.resume_reply(id);
+        }
+    }
+
+    /// Like `after_inode_notified`, but ends even if `ino` keeps changing, so that its invalidations
+    /// never leave the queue.
+    pub(super) fn after_inode_invalidated(
+        &self,
+        ino: InodeNo,
+        ticket: Ticket,
+        then: impl OnResume,
+    ) {
+        let id = self.defer_reply(&mut lock(&self.state), ticket, then);
+        if !self.invalidations.defer_for_queued(ino, id) {
             self.resume_reply(id);
         }
     }

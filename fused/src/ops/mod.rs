@@ -35,6 +35,7 @@ pub mod errno;
 mod inflight;
 pub mod interrupt;
 mod invalidate;
+mod join;
 mod load;
 pub mod locks;
 pub mod names;

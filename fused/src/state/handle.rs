@@ -12,8 +12,12 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Open file handles, and the write errors that they have yet to report.
+//! Open file handles.
 
+mod write_errors;
+
+pub use self::write_errors::Report;
+use self::write_errors::{HandleErrors, Unreported};
 use super::saved::{self, Fact, Saved, SavedHandle};
 use common::fs::{Fh, FsError, InodeNo};
 use nix::errno::Errno;
@@ -69,22 +73,6 @@ impl Drop for Unapplied {
     }
 }
 
-/// A write error on its way to the kernel.  Keep it until the reply is written: if this process
-/// dies before that, its successor reports the error.
-pub struct Report {
-    pub error: FsError,
-    _saved: Saved,
-}
-
-impl From<FsError> for Report {
-    /// Wraps an error without saving it for a successor, as for one that stays stored in its
-    /// handle.
-    fn from(error: FsError) -> Report {
-        let _saved = Saved::default();
-        Report { error, _saved }
-    }
-}
-
 /// An open file.
 #[derive(Default)]
 pub struct Handle {
@@ -98,17 +86,14 @@ pub struct Handle {
     pub waits_at_close: bool,
     /// The thread that created the file with this handle, until the first FLUSH.
     pub creator: Option<u32>,
-    /// The error of a write that failed after it was acknowledged.
-    error: Option<FsError>,
-    /// The offset at which a WRITE would continue the previous one.
-    write_end: Option<u64>,
-    /// Only the predecessor knew `write_end`, so any WRITE may be a continuation.
-    is_inherited: bool,
-    /// The last WRITE was a continuation with O_DIRECT, and failed.
-    direct_failed: bool,
+    errors: HandleErrors,
     rollback: Option<Rollback>,
     /// A lock taken through this handle was lost, so all I/O fails with EIO.
     lost_lock: bool,
+    /// It has `lost_lock` because a writeback has failed, and may still have a mapping.
+    lost_mapping: Option<Saved>,
+    /// It is open for reading and writing, as a writable mapping needs.
+    pub can_map: bool,
     /// The kernel's ID of the request that opened it.  None until the reply to that is due.
     opener: Option<u64>,
     /// The user who has opened it.  Release 0.1.0 did not record that.
@@ -141,7 +126,6 @@ impl Handle {
             write,
             sync,
             direct,
-            error,
             lost_lock,
             ..
         } = *self;
@@ -151,17 +135,11 @@ impl Handle {
             write,
             sync,
             direct,
-            error,
+            error: self.errors.own,
             lost_lock,
             opener,
         })
         .save();
-    }
-
-    /// Stores a write error to be reported later.  An earlier error that is still unreported wins.
-    fn fail(&mut self, fh: Fh, error: FsError) {
-        self.error.get_or_insert(error);
-        self.save(fh);
     }
 }
 
@@ -170,6 +148,11 @@ pub struct Handles {
     table: HashMap<Fh, Handle>,
     /// The inode of each handle that has lost a lock.
     lost: BTreeMap<Fh, InodeNo>,
+    /// The files with a lost write that no fsync(2) has reported.  An entry outlasts the handles and
+    /// the kernel's inode.
+    unreported: HashMap<InodeNo, Unreported>,
+    /// A lost write that no syncfs(2) has reported.
+    unreported_by_syncfs: Option<FsError>,
     last: u64,
 }
 
@@ -179,6 +162,7 @@ impl Handles {
         self.last += 1;
         let fh = Fh(saved::first_unique() + self.last);
         self.table.insert(fh, handle);
+        self.inherit_file_error(fh);
         fh
     }
 
@@ -230,8 +214,8 @@ impl Handles {
     pub fn restore(&mut self, saved: SavedHandle) {
         let new = || Handle::new(saved.ino, saved.write, saved.sync, saved.direct);
         let handle = self.table.entry(saved.fh).or_insert_with(new);
-        handle.error = handle.error.or(saved.error);
-        handle.is_inherited = true;
+        handle.errors.restore(saved.error);
+        handle.can_map = saved.write;
         handle.opener = Some(saved.opener);
         handle.save(saved.fh);
         if saved.lost_lock {
@@ -253,28 +237,6 @@ impl Handles {
         self.table.remove(&fh)
     }
 
-    /// Stores the error of a write that was already acknowledged, for the next write, fsync or
-    /// close on `fh`.  If that handle is unknown or closed, all writable handles of `ino` get it.
-    pub fn fail(&mut self, ino: InodeNo, fh: Option<Fh>, error: FsError) {
-        let own = fh.and_then(|fh| Some((fh, self.table.get_mut(&fh)?)));
-        if let Some((fh, handle)) = own.filter(|(_, handle)| handle.ino == ino) {
-            return handle.fail(fh, error);
-        }
-        for (fh, handle) in self
-            .table
-            .iter_mut()
-            .filter(|(_, h)| h.ino == ino && h.write)
-        {
-            handle.fail(*fh, error);
-        }
-    }
-
-    /// An unreported write error on any handle of `ino`.
-    pub fn any_error(&self, ino: InodeNo) -> Option<FsError> {
-        let handles = self.table.values().filter(|handle| handle.ino == ino);
-        handles.filter_map(|handle| handle.error).next()
-    }
-
     /// The handles of `ino` that have not lost a lock.
     pub fn without_lost_lock(&self, ino: InodeNo) -> Vec<Fh> {
         let usable = self
@@ -287,53 +249,6 @@ impl Handles {
     pub fn has_writer(&self, ino: InodeNo) -> bool {
         let mut handles = self.table.values();
         handles.any(|handle| handle.ino == ino && handle.write)
-    }
-
-    /// The unreported error of an earlier write on `fh`, or EIO if its file lock has expired.
-    /// Unlike `take_error`, this leaves the error in the handle.
-    pub fn error(&self, fh: Fh) -> Option<FsError> {
-        let handle = self.table.get(&fh)?;
-        handle.lost_lock.then_some(FsError::Io).or(handle.error)
-    }
-
-    /// Returns and clears the unreported error of `fh`.  The EIO of a lost lock is never cleared.
-    pub fn take_error(&mut self, fh: Fh) -> Option<Report> {
-        let error = self.error(fh)?;
-        let _saved = Fact::Unreported { fh, error }.save();
-        let handle = self.table.get_mut(&fh)?;
-        handle.error = None;
-        handle.save(fh);
-        Some(Report { error, _saved })
-    }
-
-    /// Returns the error of an earlier, acknowledged write with which this WRITE must fail, and
-    /// records the WRITE's position.
-    ///
-    /// A WRITE that continues the previous one may be part of the same write(2), which Linux splits
-    /// at 1 MiB, at a partial page and at a page fault.  If a later part fails, the program sees
-    /// only a short count.  So the error is kept and may be reported twice, or three times with
-    /// O_DIRECT, where Linux retries the part through the page cache.
-    pub fn write_error(&mut self, fh: Fh, at: u64, len: usize, o_direct: bool) -> Option<Report> {
-        let handle = self.table.get_mut(&fh)?;
-        let is_contiguous =
-            std::mem::take(&mut handle.is_inherited) || handle.write_end == Some(at);
-        let error = if is_contiguous {
-            self.error(fh).map(Report::from)
-        } else {
-            self.take_error(fh)
-        };
-        let end = at.saturating_add(len as u64);
-        let handle = self.table.get_mut(&fh)?;
-        let again = o_direct && is_contiguous && !handle.direct_failed;
-        handle.direct_failed = error.is_some() && again;
-        handle.write_end = match error {
-            None => Some(end),
-            Some(_) => again.then_some(at),
-        };
-        if error.is_none() {
-            handle.rollback = None;
-        }
-        error
     }
 
     /// Remembers that Linux may try to undo a failed WRITE on `fh` by truncating the file.  Does
@@ -361,6 +276,25 @@ impl Handles {
             self.lost.insert(fh, handle.ino);
             handle.save(fh);
         }
+    }
+
+    /// Records that `fh`, whose I/O fails already, may have a mapping that has lost changes.
+    pub fn set_lost_mapping(&mut self, fh: Fh) {
+        if let Some(handle) = self.table.get_mut(&fh).filter(|handle| handle.can_map) {
+            handle.lost_mapping = Some(Fact::LostMapping { fh }.save());
+        }
+    }
+
+    /// Whether a mapping of `ino` that has lost changes may still exist.
+    pub fn has_lost_mapping(&self, ino: InodeNo) -> bool {
+        let has_mapping = |fh| {
+            self.table
+                .get(fh)
+                .is_some_and(|it| it.lost_mapping.is_some())
+        };
+        self.lost
+            .iter()
+            .any(|(fh, of)| *of == ino && has_mapping(fh))
     }
 
     pub fn has_writer_with_lost_lock(&self, ino: InodeNo) -> bool {
@@ -395,73 +329,5 @@ impl Handles {
         if let Some(handle) = self.table.get_mut(&fh) {
             handle.creator = None;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn code(report: Option<Report>) -> Option<FsError> {
-        report.map(|report| report.error)
-    }
-
-    #[test]
-    fn errors_stay_until_reported() {
-        let mut handles = Handles::default();
-        let a = InodeNo(2);
-        let b = InodeNo(3);
-        let writer = handles.open(Handle::new(a, true, false, false));
-        let other = handles.open(Handle::new(a, true, false, false));
-        let reader = handles.open(Handle::new(a, false, false, false));
-        let elsewhere = handles.open(Handle::new(b, true, false, false));
-
-        handles.fail(a, Some(writer), FsError::NoSpace);
-        handles.fail(a, Some(writer), FsError::Io);
-        assert_eq!(code(handles.take_error(writer)), Some(FsError::NoSpace));
-        assert_eq!(code(handles.take_error(writer)), None);
-        assert_eq!(code(handles.take_error(other)), None);
-
-        // The kernel hides the error if both WRITEs belong to one write(2).
-        assert_eq!(code(handles.write_error(writer, 0, 10, false)), None);
-        handles.fail(a, Some(writer), FsError::Quota);
-        for want in [Some(FsError::Quota), Some(FsError::Quota), None] {
-            assert_eq!(code(handles.write_error(writer, 10, 5, false)), want);
-        }
-        handles.fail(a, Some(writer), FsError::Io);
-        assert_eq!(
-            code(handles.write_error(writer, 10, 5, false)),
-            Some(FsError::Io)
-        );
-        assert_eq!(code(handles.write_error(writer, 15, 5, false)), None);
-
-        // The write came from a mapping, or its handle is closed.
-        handles.close(writer);
-        for fh in [None, Some(writer), Some(elsewhere)] {
-            handles.fail(a, fh, FsError::Io);
-            assert_eq!(code(handles.take_error(other)), Some(FsError::Io));
-            assert_eq!(code(handles.take_error(reader)), None);
-            assert_eq!(code(handles.take_error(elsewhere)), None);
-        }
-    }
-
-    #[test]
-    fn an_inherited_error_outlasts_a_short_write() {
-        let mut handles = Handles::default();
-        let fh = Fh(1);
-        let error = Some(FsError::Io);
-        handles.restore(SavedHandle {
-            fh,
-            ino: InodeNo(2),
-            write: true,
-            sync: false,
-            direct: false,
-            error,
-            lost_lock: false,
-            opener: 2,
-        });
-        assert_eq!(code(handles.write_error(fh, 4096, 10, false)), error);
-        assert_eq!(code(handles.write_error(fh, 4096, 10, false)), error);
-        assert_eq!(code(handles.write_error(fh, 4096, 10, false)), None);
     }
 }

@@ -23,6 +23,7 @@ use super::access::Access;
 use super::backing::Backing;
 use super::invalidate::{Invalidations, NO_NAME};
 use super::kernel_cache::KernelCache;
+use super::page_versions::PageVersions;
 use super::pending::Pending;
 use super::readahead::{FillId, READAHEAD_INODES_MAX, ReadPlan, Readahead};
 use super::saved::{Fact, Saved};
@@ -49,6 +50,15 @@ const PRUNE_BATCH_MIN: usize = 256;
 /// A user ID that no user can have; see chown(2).
 const INVALID_UID: u32 = u32::MAX;
 
+/// The state of a file whose pages a mapping may change.
+pub struct Mapping<W> {
+    pub pages: PageVersions,
+    /// The writebacks that the kernel has sent, and that are not answered yet.
+    pub writebacks: Pending<W>,
+    /// The number of unlocks and seeks that have the kernel write its pages back.
+    pub flushes: u32,
+}
+
 /// The state that an inode needs only while it is open or has pending mutations.
 pub struct Active<W> {
     pub opens: u32,
@@ -63,6 +73,8 @@ pub struct Active<W> {
     /// The number of pending writes on the control channel.
     pub control_writes: u32,
     readahead: Readahead,
+    /// Linux: set from the first open that allows a writable mapping.
+    pub mapping: Option<Box<Mapping<W>>>,
 }
 
 impl<W> Default for Active<W> {
@@ -76,6 +88,7 @@ impl<W> Default for Active<W> {
             pending: Pending::default(),
             control_writes: 0,
             readahead: Readahead::default(),
+            mapping: None,
         }
     }
 }
@@ -93,6 +106,8 @@ pub struct Inode<W> {
     pub index: u64,
     /// The data version of the kernel's cached pages.
     pub version: Option<u64>,
+    /// The newest data version seen.
+    pub newest_version: u64,
     /// The permissions last sent to the kernel, and how long a lease keeps them current.
     access: Option<(Access, Saved)>,
     pub ttl: Ttl,
@@ -141,6 +156,7 @@ impl<W> Inode<W> {
             is_size_unknown: false,
             index: 0,
             version: None,
+            newest_version: 0,
             access: None,
             ttl: Ttl::ZERO,
             is_access_revoked: false,
@@ -172,6 +188,7 @@ impl<W> Inode<W> {
         self.is_access_revoked = false;
         self.has_had_xattrs |= attr.xattrs;
         self.update_atime_due(attr);
+        self.newest_version = self.newest_version.max(attr.data_version);
         self.size = attr.size;
         self.is_size_unknown = false;
         self.kind = attr.mode & S_IFMT;
@@ -297,6 +314,7 @@ impl<W> Inode<W> {
     /// Records that the kernel has been told of a successful write up to offset `end`.
     pub fn grow(&mut self, end: u64) {
         self.size = self.size.max(end);
+        self.kernel_cache.size_bounds.raise_max(end);
     }
 
     /// Whether attributes as of log `index` are at least as new as all that have been seen.
@@ -314,10 +332,44 @@ impl<W> Inode<W> {
 
     /// Records the response to a WRITE or FALLOCATE up to offset `end`, like `record_unsent`.
     pub fn record_write(&mut self, attr: &Attr, index: u64, end: u64) -> bool {
-        self.version = Some(attr.data_version);
+        self.note_local_version(attr.data_version);
         self.grow(end);
         self.kernel_cache.note_local_change(Instant::now());
         self.record_unsent(attr, index)
+    }
+
+    /// Records the data version after a change through this mount.
+    pub fn note_local_version(&mut self, version: u64) {
+        self.version = Some(version);
+        self.newest_version = self.newest_version.max(version);
+        if let Some(mapping) = self.mapping() {
+            mapping.pages.note_local_change(version);
+        }
+    }
+
+    /// Records the data version after a remote change.
+    pub fn note_remote_version(&mut self, version: u64) {
+        self.newest_version = version;
+        if let Some(mapping) = self.mapping() {
+            mapping.pages.note_remote_change(version);
+        }
+    }
+
+    pub fn mapping(&mut self) -> Option<&mut Mapping<W>> {
+        self.active.as_mut()?.mapping.as_deref_mut()
+    }
+
+    /// Records that the file may be mapped from now on, and that its pages have this `version`.
+    /// Does nothing if it may be mapped already.
+    pub fn allow_mapping(&mut self, version: u64) {
+        let ino = self.ino;
+        self.activate().mapping.get_or_insert_with(|| {
+            Box::new(Mapping {
+                pages: PageVersions::new(ino, version),
+                writebacks: Pending::default(),
+                flushes: 0,
+            })
+        });
     }
 
     /// Records the pending mutation `id` of the bytes in `range`, and drops fused's cached copies.
@@ -373,6 +425,10 @@ impl<W> Inode<W> {
 
     pub fn has_pending(&self) -> bool {
         self.active.as_ref().is_some_and(|a| a.pending.has_any())
+    }
+
+    pub fn is_open(&self) -> bool {
+        self.active.as_ref().is_some_and(|active| active.opens > 0)
     }
 
     pub fn last_attr(&self) -> Option<&Attr> {
@@ -462,6 +518,11 @@ impl<W> Inodes<W> {
         self.get(ino).map(|inode| &mut inode.kernel_cache)
     }
 
+    /// The state of `ino` if it may have a writable mapping.
+    pub fn mapping(&mut self, ino: InodeNo) -> Option<&mut Mapping<W>> {
+        self.get(ino)?.mapping()
+    }
+
     pub fn has_pending(&mut self, ino: InodeNo) -> bool {
         self.get(ino).is_some_and(|inode| inode.has_pending())
     }
@@ -527,6 +588,8 @@ impl<W> Inodes<W> {
         };
         inode.nlookup = inode.nlookup.saturating_sub(nlookup);
         inode.has_vnode = false;
+        // A reply that is on its way may instantiate the inode again, with an old size.
+        inode.kernel_cache.size_bounds.include(0);
         inode.owner_changed &= inode.nlookup > 0;
         let over = inode.nlookup == 0 && std::mem::take(&mut inode.orphan);
         inode.save();

@@ -251,9 +251,8 @@ impl Invalidations {
                 drop(queue);
                 pass(ino);
                 lock(&self.inode_locks).active.remove(&ino);
-                // Either wait resumes a reply.  The first does not end while `ino` keeps changing.
-                let waits = |id| self.defer_for_inode(ino, id) && self.defer_for_all(id);
-                return deferred.into_iter().filter(|id| !waits(*id)).collect();
+                let is_ready = |id: &ReqId| !self.defer_for_queued(ino, *id);
+                return deferred.into_iter().filter(is_ready).collect();
             }
             queue = wait(&self.inode_lock_ready, queue);
         }
@@ -309,6 +308,13 @@ impl Invalidations {
             inodes.deferred.entry(ino).or_default().push(id);
         }
         queued
+    }
+
+    /// Makes reply `id` wait for the invalidation of `ino` that is queued now, but not for later
+    /// ones.  Returns false if there is none.
+    pub fn defer_for_queued(&self, ino: InodeNo, id: ReqId) -> bool {
+        // Either wait resumes the reply.  The first does not end while `ino` keeps changing.
+        self.defer_for_inode(ino, id) && self.defer_for_all(id)
     }
 
     /// Makes reply `id` wait until the dentry invalidations queued now, and after them the inode

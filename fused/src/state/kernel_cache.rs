@@ -37,12 +37,13 @@
 use super::access::Access;
 use super::attr_readers::AttrReaders;
 use super::saved::{Fact, Saved};
+use super::size_bounds::SizeBounds;
 use common::fs::{Attr, InodeNo};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 /// The smallest page size.  It also serves for larger pages, because a READ covers whole ones.
-const PAGE: u64 = 4096;
+pub const PAGE: u64 = 4096;
 /// The most exact entries in `KernelCache::old_access`.
 const OLD_ACCESS_MAX: usize = 8;
 /// The time within which the kernel is assumed to have processed the reply to a mutation.
@@ -80,6 +81,8 @@ pub struct KernelCache {
     readers: Option<Box<AttrReaders>>,
     /// A lower bound on the kernel's file size.
     pub min_size: u64,
+    /// Unlike `min_size`, these hold at every moment, not only once the queued pushes are done.
+    pub size_bounds: SizeBounds,
     /// The index and the size of raftd's last report of the end of the file.
     last_eof: Option<Box<(u64, u64)>>,
 }
@@ -122,6 +125,8 @@ impl KernelCache {
         self.uncacheable = true;
         self.pages_end = u64::MAX;
         self.min_size = 0;
+        self.size_bounds.include(0);
+        self.size_bounds.include(u64::MAX);
     }
 
     /// Records that attributes are sent to the kernel, and returns whether they may get a TTL.
@@ -234,11 +239,13 @@ impl KernelCache {
     /// Lowers the known minimum of the kernel's file size, because the kernel may adopt `size`.
     pub fn lower_min_size(&mut self, size: u64) {
         self.min_size = self.min_size.min(size);
+        self.size_bounds.include(size);
     }
 
     /// Raises the known minimum of the kernel's file size, because `size` is pushed to it.
     pub fn raise_min_size(&mut self, size: u64) {
         self.min_size = self.min_size.max(size);
+        self.size_bounds.raise_max(size);
     }
 
     /// Records the file size as of log `index`, so that an older reply does not undo it.

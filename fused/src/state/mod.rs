@@ -24,10 +24,12 @@ pub mod inode;
 pub mod invalidate;
 pub mod kernel_cache;
 pub mod latency;
+pub mod page_versions;
 pub mod pending;
 pub mod read_lease;
 pub mod readahead;
 pub mod saved;
+pub mod size_bounds;
 pub mod ttl;
 
 use std::time::Duration;

@@ -134,7 +134,7 @@ pub enum Fact<'a> {
         ino: InodeNo,
         opener: u64,
     },
-    /// A change that was acknowledged on this handle and is not applied yet.
+    /// A change that was acknowledged on this handle, or else for a mapping, and is not applied yet.
     Unapplied {
         ino: InodeNo,
         fh: Option<Fh>,
@@ -229,6 +229,25 @@ pub enum Fact<'a> {
     /// OpenBSD: the kernel has locked this directory for good (open_parents.rs).
     LostVnode {
         ino: InodeNo,
+    },
+    /// A lost write that the next fsync(2) of this handle must report (write_errors.rs).
+    HandleError {
+        fh: Fh,
+        error: FsError,
+    },
+    /// A lost write that no fsync(2) has reported.
+    FileError {
+        ino: InodeNo,
+        error: FsError,
+    },
+    /// The handle may have a mapping whose writeback has failed.
+    LostMapping {
+        fh: Fh,
+    },
+    /// The cached pages of the file have seen this data version (page_versions.rs).
+    PageVersion {
+        ino: InodeNo,
+        version: u64,
     },
 }
 
@@ -343,6 +362,10 @@ impl Fact<'_> {
             Fact::LockHolder { .. }
             | Fact::Fence(..)
             | Fact::HandleMapper { .. }
+            | Fact::HandleError { .. }
+            | Fact::FileError { .. }
+            | Fact::LostMapping { .. }
+            | Fact::PageVersion { .. }
             | Fact::LostVnode { .. } => postcard::to_slice(&(OPTIONAL, self), buffer),
             _ => postcard::to_slice(self, buffer),
         };

@@ -165,7 +165,8 @@ impl Command {
     }
 
     /// The file and offset to which the entire payload will probably go, so that it can be stored
-    /// there instead of in the log.  None unless it belongs to a single write with a known offset.
+    /// there instead of in the log.  None unless it belongs to a single write with a known offset
+    /// and no mask.
     pub fn target(&self) -> Option<(InodeNo, u64)> {
         let op = match &self.op {
             op @ (Op::Batch { .. } | Op::Group { .. }) => {
@@ -173,12 +174,12 @@ impl Command {
             }
             op => op,
         };
-        let Op::Write { ino, at, .. } = *op else {
+        let Op::Write { ino, ref at, .. } = *op else {
             return None;
         };
-        match at {
+        match *at {
             WriteAt::Offset(at) | WriteAt::EndAt(at) => (at < FILE_MAX).then_some((ino, at)),
-            WriteAt::End => None,
+            WriteAt::End | WriteAt::Masked(..) => None,
         }
     }
 }

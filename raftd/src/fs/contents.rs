@@ -30,6 +30,7 @@ use crate::meta::{MetaError, MetaResult};
 use common::fs::{
     BLOCK, FILE_MAX, FsError, INLINE_MAX, InodeNo, KillPriv, S_IFDIR, S_IFREG, TreeNo,
 };
+use common::mask::ByteMask;
 use std::ops::Range;
 
 /// Fails unless the inode is a regular file.
@@ -46,30 +47,41 @@ impl Execution<'_, '_> {
     pub(super) fn write(
         &mut self,
         ino: InodeNo,
-        at: WriteAt,
+        at: &WriteAt,
         kill_priv: KillPriv,
         payload: &Payload,
     ) -> OpResult<Reply> {
         let mut inode = inode::load(self.tx, ino)?;
         check_file(&inode)?;
-        let offset = match at {
-            WriteAt::Offset(offset) => offset,
-            WriteAt::End | WriteAt::EndAt(_) => inode.size(),
+        let mut len = u64::from(payload.len);
+        let (offset, mask) = match at {
+            WriteAt::Offset(offset) => (*offset, None),
+            WriteAt::End | WriteAt::EndAt(_) => (inode.size(), None),
+            WriteAt::Masked(offset, mask) if mask.fits(len as usize) => {
+                // The file may have been truncated since the mapping was changed.
+                len = len.min(inode.size().saturating_sub(*offset));
+                (*offset, Some(mask.slice(0..len as usize)))
+            }
+            WriteAt::Masked(..) => return Err(FsError::Invalid.into()),
         };
-        let end = offset.checked_add(u64::from(payload.len));
+        let end = offset.checked_add(len);
         let end = end.filter(|e| *e <= FILE_MAX).ok_or(FsError::TooBig)?;
-        if payload.len > 0 {
+        if len > 0 {
             match &inode.contents {
                 Contents::Inline(bytes) if end <= INLINE_MAX as u64 => {
                     let size = bytes.len().max(end as usize);
                     let bytes = self.resize_inline(&mut inode, size)?;
-                    let at = offset as usize;
                     let new = payload.bytes().map_err(MetaError::Io)?;
-                    let target = bytes.get_mut(at..at + new.len());
-                    let target = target.ok_or(MetaError::Corrupt("payload"))?;
-                    target.copy_from_slice(&new);
+                    let target = bytes.get_mut(offset as usize..end as usize);
+                    match (target, mask) {
+                        (Some(target), Some(mask)) => mask.copy(&new, target),
+                        (Some(target), None) if target.len() == new.len() => {
+                            target.copy_from_slice(&new);
+                        }
+                        _ => return Err(MetaError::Corrupt("payload").into()),
+                    }
                 }
-                _ => self.write_backing(ino, &mut inode, offset, end)?,
+                _ => self.write_backing(ino, &mut inode, offset..end, mask)?,
             }
             self.kill_priv(ino, &mut inode, kill_priv)?;
             if at.is_end() {
@@ -78,7 +90,7 @@ impl Execution<'_, '_> {
             }
             inode.touch(self.time);
             self.put_inode(ino, &inode)?;
-            self.inode_changed(ino, Some(offset));
+            self.file_changed(ino, &inode, Some(offset));
         }
         let attr = inode.attr(ino);
         Ok(Reply::Written { offset, attr })
@@ -90,8 +102,8 @@ impl Execution<'_, '_> {
         &mut self,
         ino: InodeNo,
         inode: &mut Inode,
-        offset: u64,
-        end: u64,
+        Range { start: offset, end }: Range<u64>,
+        mask: Option<ByteMask>,
     ) -> OpResult<()> {
         let plan = self.plan_allocation(ino, inode, offset..end)?;
         let blocks = end.div_ceil(BLOCK) - offset / BLOCK;
@@ -103,7 +115,7 @@ impl Execution<'_, '_> {
         if let Contents::Backing { size, .. } = &mut inode.contents {
             *size = end.max(*size);
         }
-        self.data.write(&file, offset);
+        self.data.write(&file, offset, mask);
         Ok(())
     }
 

@@ -22,6 +22,7 @@ use super::effects::DataOp;
 use super::file::{self, FileNo};
 use crate::meta::versioned::RawAccess;
 use crate::meta::{MetaResult, View};
+use common::mask::ByteMask;
 use std::ops::Range;
 
 /// A backing file in which no snapshot still reads the bytes that are about to change.
@@ -43,10 +44,10 @@ impl Unshared {
 pub(super) struct DataQueue(Vec<DataOp>);
 
 impl DataQueue {
-    /// Queues the write of the command's payload at `offset`.
-    pub fn write(&mut self, file: &Unshared, offset: u64) {
+    /// Queues the write of the command's payload at `offset`, or of the bytes that `mask` selects.
+    pub fn write(&mut self, file: &Unshared, offset: u64, mask: Option<ByteMask>) {
         let ino = file.number();
-        self.0.push(DataOp::Write { ino, offset });
+        self.0.push(DataOp::Write { ino, offset, mask });
     }
 
     /// Queues a change of the size, which cuts off data or adds a hole.

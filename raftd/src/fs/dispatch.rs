@@ -192,7 +192,7 @@ impl Execution<'_, '_> {
             Op::Stage { path } => self.stage(path, proposer?),
             Op::Transaction(transaction) => self.transaction(transaction),
             Op::Setattr { ino, set, check } => self.setattr(*ino, set, check),
-            Op::Write { ino, at, kill_priv } => self.write(*ino, *at, *kill_priv, payload),
+            Op::Write { ino, at, kill_priv } => self.write(*ino, at, *kill_priv, payload),
             Op::SetXattr {
                 ino,
                 name,

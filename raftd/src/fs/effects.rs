@@ -19,6 +19,7 @@ use super::op::Identity;
 use common::ctl::MemberRole;
 use common::fs::{Attr, FsError, InodeNo, NodeId, SessionId, Time};
 use common::lock::LockKind;
+use common::mask::ByteMask;
 use common::transaction::Abort;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -122,8 +123,13 @@ pub enum Verdict {
 pub enum DataOp {
     /// Create the backing file with the formerly inline contents.
     Spill { ino: InodeNo, contents: Vec<u8> },
-    /// Write the command's payload at this offset.
-    Write { ino: InodeNo, offset: u64 },
+    /// Write the command's payload at this offset.  With a mask, write only the selected bytes; it
+    /// may cover less than the payload.
+    Write {
+        ino: InodeNo,
+        offset: u64,
+        mask: Option<ByteMask>,
+    },
     /// Set the file size, cutting off data or adding a hole.
     Truncate { ino: InodeNo, size: u64 },
     /// Unlink the file after the next checkpoint.  Until then a replay may still write to it.
@@ -162,11 +168,21 @@ impl DataOp {
         }
     }
 
+    pub fn mask(&self) -> Option<&ByteMask> {
+        match self {
+            DataOp::Write { mask, .. } => mask.as_ref(),
+            _ => None,
+        }
+    }
+
     /// The bytes whose checksums the operation outdates, given the length of the command's payload.
     /// The end is u64::MAX if the rest of the file is dropped.  A copy brings its own checksums.
     pub fn changed_range(&self, payload_len: u64) -> Option<Range<u64>> {
         match *self {
-            DataOp::Write { offset, .. } => Some(offset..offset.saturating_add(payload_len)),
+            DataOp::Write { offset, .. } => {
+                let len = self.mask().map_or(payload_len, |it| it.covered() as u64);
+                Some(offset..offset.saturating_add(len))
+            }
             DataOp::Zero { offset, len, .. } => Some(offset..offset.saturating_add(len)),
             DataOp::Truncate { size, .. } => Some(size..u64::MAX),
             DataOp::Spill { .. } | DataOp::Remove { .. } => Some(0..u64::MAX),
@@ -178,8 +194,13 @@ impl DataOp {
 /// A notification about an applied entry, for cache invalidation and for the node's services.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// The inode's attributes have changed and, if `data` is set, its data from that offset on.
-    Inode { ino: InodeNo, data: Option<u64> },
+    /// The inode's attributes have changed and, if `data` is set, its data from that offset on.  The
+    /// data then has this `version`, which is 0 otherwise.
+    Inode {
+        ino: InodeNo,
+        data: Option<u64>,
+        version: u64,
+    },
     /// The inode has another owner.
     Owner { ino: InodeNo },
     /// A directory entry was added, replaced or removed.  `lost` is its former inode.

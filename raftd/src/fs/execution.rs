@@ -82,9 +82,19 @@ impl Execution<'_, '_> {
         self.changes.push(change);
     }
 
-    /// Reports that an inode's attributes have changed, and its data from offset `data` on.
-    pub(super) fn inode_changed(&mut self, ino: InodeNo, data: Option<u64>) {
-        self.notify(Change::Inode { ino, data });
+    /// Reports that an inode's attributes have changed.
+    pub(super) fn inode_changed(&mut self, ino: InodeNo) {
+        self.notify(Change::Inode {
+            ino,
+            data: None,
+            version: 0,
+        });
+    }
+
+    /// Reports that the attributes of `inode` have changed, and its data from offset `data` on.
+    pub(super) fn file_changed(&mut self, ino: InodeNo, inode: &Inode, data: Option<u64>) {
+        let version = data.map_or(0, |_| inode.data_version);
+        self.notify(Change::Inode { ino, data, version });
     }
 
     /// Reports that a directory entry has changed.  `lost` is the inode that it referred to before.

@@ -105,7 +105,7 @@ impl Execution<'_, '_> {
         }
         self.kill_priv(ino, &mut inode, what.kill_priv)?;
         self.put_inode(ino, &inode)?;
-        self.inode_changed(ino, changed);
+        self.file_changed(ino, &inode, changed);
         Ok(Reply::Attr(inode.attr(ino)))
     }
 

@@ -238,7 +238,7 @@ impl Execution<'_, '_> {
     ) -> MetaResult<()> {
         dir.touch(self.time);
         self.put_inode(ino, dir)?;
-        self.inode_changed(ino, None);
+        self.inode_changed(ino);
         self.entry_changed(ino, name, lost);
         Ok(())
     }
@@ -270,7 +270,7 @@ impl Execution<'_, '_> {
         inode.nlink += 1;
         inode.ctime = self.time;
         self.put_inode(ino, &inode)?;
-        self.inode_changed(ino, None);
+        self.inode_changed(ino);
         self.insert_entry(parent, &mut dir, name, ino, inode.mode)?;
         self.put_dir(parent, &mut dir, name, None)?;
         Ok(created(inode.attr(ino)))
@@ -310,7 +310,7 @@ impl Execution<'_, '_> {
         };
         self.free_records(extra - inode.extra_records());
         inode.ctime = self.time;
-        self.inode_changed(ino, None);
+        self.inode_changed(ino);
         if inode.nlink == 0 {
             return self.orphan(ino, &inode);
         }

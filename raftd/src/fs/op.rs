@@ -25,6 +25,7 @@ use super::payload::Payload;
 use common::ctl::MemberRole;
 use common::fs::{Cred, Fallocate, InodeNo, KillPriv, NodeId, SessionId, SetAttr, Time, TreeNo};
 use common::lock::{LockKind, LockRange};
+use common::mask::ByteMask;
 use common::snapshot::{ClusterId, Grace, Schedule, SnapshotKind};
 use common::transaction::{Transaction, TreePath};
 use common::xattr::XattrMode;
@@ -545,7 +546,10 @@ pub enum RenameHow {
     },
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The first cluster version with `WriteAt::Masked`.
+pub const MASKED_SINCE: u16 = 20;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WriteAt {
     Offset(u64),
     /// Append, at the file's size when the entry is applied.
@@ -553,12 +557,15 @@ pub enum WriteAt {
     /// Since version 15: append like `End`.  The value is the offset that the writer expects, a
     /// hint for indirect writes.
     EndAt(u64),
+    /// Since version 20: like `Offset`, but stores only the selected bytes of the payload, and none
+    /// beyond the end of the file.  This is the writeback of a mapping.
+    Masked(u64, ByteMask),
 }
 
 impl WriteAt {
     /// Whether the write is an append.
-    pub fn is_end(self) -> bool {
-        !matches!(self, WriteAt::Offset(_))
+    pub fn is_end(&self) -> bool {
+        matches!(self, WriteAt::End | WriteAt::EndAt(_))
     }
 }
 

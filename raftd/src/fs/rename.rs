@@ -202,7 +202,7 @@ impl Execution<'_, '_> {
         for (ino, inode) in &mut r.inodes {
             inode.ctime = self.time;
             self.put_inode(*ino, inode)?;
-            self.inode_changed(*ino, None);
+            self.inode_changed(*ino);
         }
         self.entry_changed(r.parent, r.name, Some(r.from.ino));
         self.entry_changed(r.new_parent, r.new_name, r.to.map(|to| to.ino));

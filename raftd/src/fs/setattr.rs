@@ -67,7 +67,7 @@ impl Execution<'_, '_> {
         inode.mtime = set.mtime.map_or(inode.mtime, |t| self.resolve_time(t));
         inode.ctime = self.time;
         self.put_inode(ino, &inode)?;
-        self.inode_changed(ino, data);
+        self.file_changed(ino, &inode, data);
         if inode.uid != owner {
             self.notify(Change::Owner { ino });
         }
@@ -85,7 +85,7 @@ impl Execution<'_, '_> {
             let attr = inode.attr(*ino);
             if inode.ctime == *ctime && !inode.is_hidden() && self.time.sec >= atime_due(&attr) {
                 self.put_atime(*ino, self.time)?;
-                self.inode_changed(*ino, None);
+                self.inode_changed(*ino);
             }
         }
         Ok(Reply::Done)

@@ -111,7 +111,7 @@ impl Execution<'_, '_> {
         let ino = file::owner(self.tx, ino)?.unwrap_or(ino);
         self.put_block_count(ino, inode.contents_blocks())?;
         if freed.all {
-            self.inode_changed(ino, None);
+            self.inode_changed(ino);
         }
         Ok(())
     }

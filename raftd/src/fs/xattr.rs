@@ -145,7 +145,7 @@ impl Execution<'_, '_> {
     fn finish_xattr_change(&mut self, ino: InodeNo, mut inode: Inode) -> OpResult<Reply> {
         inode.ctime = self.time;
         self.put_inode(ino, &inode)?;
-        self.inode_changed(ino, None);
+        self.inode_changed(ino);
         Ok(Reply::Attr(inode.attr(ino)))
     }
 

@@ -188,12 +188,20 @@ impl Client {
         let is_known = |ino| self.known.lock().has(ino);
         let known = |ino| self.to_local_ino(ino).filter(|_| is_known(ino));
         match change {
-            Change::Inode { ino: global, data } if !own => {
-                if let Some(ino) = known(*global) {
-                    let data = *data;
-                    let msg = RaftdToFused::InvalInode { ino, data, index };
+            &Change::Inode {
+                ino: global,
+                data,
+                version,
+            } if !own => {
+                if let Some(ino) = known(global) {
+                    let msg = RaftdToFused::InvalInode {
+                        ino,
+                        data,
+                        version,
+                        index,
+                    };
                     // The data of an open file can be read from a cache without any request.
-                    if self.has_open(*global) {
+                    if self.has_open(global) {
                         self.control.queue(&msg);
                     } else {
                         self.control.queue_invalidation(Cached::Inode(ino), &msg);

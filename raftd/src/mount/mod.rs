@@ -37,6 +37,7 @@
 //! | `open`, `orphan` | open files; the release of unlinked ones |
 //! | `absence` | unlinked files while this node is stopped or stalled |
 //! | `write`, `multi_entry` | mutations; those that take several log entries |
+//! | `writeback` | the remote changes that the writeback of a mapping must not undo |
 //! | `group` | the group of a new inode |
 //! | `copy` | mutations that need copies of extents for a snapshot |
 //! | `snapshot` | reads of snapshots, for the snapshot mount and for dfsctl |
@@ -91,6 +92,7 @@ pub mod snapshot;
 pub mod subtree;
 mod waiting;
 mod write;
+mod writeback;
 
 use self::guard_recalls::GuardRecalls;
 use self::prospect::Prospect;

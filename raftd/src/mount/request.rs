@@ -182,6 +182,20 @@ impl Client {
             FsOp::Lookup { parent, name } if name == b"." => {
                 run_or_spawn(self.clone().serve_handle(id, parent, deadline));
             }
+            FsOp::Syncfs => self.serve_syncfs(id, deadline),
+            // It concerns only what this node has applied, so it needs no read barrier.
+            FsOp::RemoteBytes {
+                ino,
+                offset,
+                len,
+                since,
+            } => {
+                self.reply(
+                    id,
+                    self.applied(),
+                    self.remote_bytes(ino, offset, len, since),
+                );
+            }
             FsOp::DirPath { ino } => self.serve_dir_path(id, ino),
             FsOp::GetattrLeased { ino } | FsOp::GetattrGate { ino } => {
                 let is_gate = matches!(request.op, FsOp::GetattrGate { .. });

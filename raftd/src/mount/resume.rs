@@ -198,6 +198,7 @@ impl Client {
         self.report_earlier_losses();
         let index = *self.resumption.index.get_or_init(|| self.applied());
         self.send_lease();
+        self.send_data_versions(index);
         self.push(&RaftdToFused::Resumed { index });
         let open: Vec<_> = self.open.lock().keys().take(BACKING_MAX).copied().collect();
         open.into_iter()

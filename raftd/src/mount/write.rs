@@ -22,7 +22,7 @@ use super::request::{MutationRequest, Request, wait};
 use super::{Client, FsResult};
 use crate::env::clock::{Instant, timeout_at};
 use crate::env::task::{block_in_place, spawn};
-use crate::fs::op::{Op, PermCheck, RenameHow, WriteAt};
+use crate::fs::op::{MASKED_SINCE, Op, PermCheck, RenameHow, WriteAt};
 use crate::fs::{Outcome, Reply, footprint, minfree};
 use crate::raft::proposer::{Permit, ProposeOptions};
 use crate::util::MutexGuard;
@@ -326,6 +326,7 @@ impl Client {
                 self.mounts.add_pending(*ino, |attr| match at {
                     WriteAt::Offset(at) => attr.size = attr.size.max(at.saturating_add(len)),
                     WriteAt::End | WriteAt::EndAt(_) => attr.size = attr.size.saturating_add(len),
+                    WriteAt::Masked(..) => {}
                 });
                 let accepted = accepts.then_some(RaftdToFused::Accepted { id, attr: None });
                 (Some(*ino), accepted)
@@ -610,13 +611,16 @@ impl Client {
                 offset,
                 append,
                 kill_priv,
+                mask,
                 ..
             } => Op::Write {
                 ino: self.to_global_ino(ino)?,
-                at: if append {
-                    WriteAt::EndAt(offset)
-                } else {
-                    WriteAt::Offset(offset)
+                at: match mask {
+                    _ if append => WriteAt::EndAt(offset),
+                    Some(mask) if self.mounts.store.cluster_version() >= MASKED_SINCE => {
+                        WriteAt::Masked(offset, mask)
+                    }
+                    _ => WriteAt::Offset(offset),
                 },
                 kill_priv,
             },

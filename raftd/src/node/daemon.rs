@@ -138,6 +138,9 @@ async fn serve(channel: ParentChannel, startup: Startup, store: Arc<Store>, opts
     });
     let parent = Parent::new(channel).unwrap_or_else(|e| fatal!(e, "parent"));
     let checkpoint = Checkpoint::start(store.clone()).unwrap_or_else(|e| fatal!(e, "checkpoint"));
+    if common::sys::mount::MARKS_WRITEBACK {
+        store.history.get_or_init(|| startup.history);
+    }
     let local =
         LocalNode::new(&startup.conf, store, startup.secret).unwrap_or_else(|e| fatal!(e, "key"));
     let journal = startup.journal;

@@ -18,7 +18,8 @@ use super::Node;
 use crate::env::clock::timeout;
 use crate::env::exit;
 use crate::env::net::{read_ready, readiness};
-use crate::raft::proposer::journal::Journal;
+use crate::raft::proposer::journal::{self, Journal};
+use crate::store::history::{self, WriteHistory};
 use crate::util::Mutex;
 use common::conf::{Conf, MountId, Secret};
 use common::ctl::{CtlRep, CtlResult};
@@ -42,6 +43,14 @@ pub const ACTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub type ParentChannel = Imsgbuf<RaftdToParent, ParentToRaftd>;
 
+/// Maps the memory that the parent keeps across restarts of raftd.
+fn map_shared(object: OwnedFd) -> (Journal, WriteHistory) {
+    let words = common::sys::shared::map(object, journal::WORDS + history::WORDS);
+    let words = words.unwrap_or_else(|e| fatal!(e, "journal"));
+    let (journal, history) = words.split_at(journal::WORDS);
+    (Journal::open(journal), WriteHistory::open(history))
+}
+
 /// What the parent sends before IMSG_STARTUP.
 pub struct Startup {
     pub conf: Conf,
@@ -49,6 +58,7 @@ pub struct Startup {
     pub listener: OwnedFd,
     pub control: OwnedFd,
     pub journal: Journal,
+    pub history: WriteHistory,
     pub live_mounts: Vec<MountKey>,
     /// One socket per `discover` source, in the order of dfsd.conf.
     pub sources: Vec<OwnedFd>,
@@ -118,7 +128,7 @@ pub fn startup(channel: &mut ParentChannel) -> Startup {
             ParentToRaftd::Listener => listener = Some(take_fd(&mut imsg)),
             ParentToRaftd::ControlFd => control = Some(take_fd(&mut imsg)),
             ParentToRaftd::SourceFd => sources.push(take_fd(&mut imsg)),
-            ParentToRaftd::JournalFd => journal = Some(Journal::map(take_fd(&mut imsg))),
+            ParentToRaftd::JournalFd => journal = Some(map_shared(take_fd(&mut imsg))),
             ParentToRaftd::LiveMounts(keys) => live_mounts.clone_from(keys),
             ParentToRaftd::Secret(received) => secret = Some(received.clone()),
             ParentToRaftd::SocketIpc { .. } | ParentToRaftd::NotifierFd(_) => sockets.push(imsg),
@@ -128,8 +138,9 @@ pub fn startup(channel: &mut ParentChannel) -> Startup {
         }
     }
     match (conf, listener, control, journal) {
-        (Some(conf), Some(listener), Some(control), Some(journal)) => Startup {
-            journal: journal.unwrap_or_else(|e| fatal!(e, "journal")),
+        (Some(conf), Some(listener), Some(control), Some((journal, history))) => Startup {
+            journal,
+            history,
             live_mounts,
             conf,
             secret,

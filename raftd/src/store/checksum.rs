@@ -45,9 +45,11 @@ use crate::fs::snapshot::is_copy;
 use crate::meta::{BLOCK_CHECKSUMS, Meta, MetaError, View};
 use common::checksum::{self, BAD, UNKNOWN, UNVERIFIED, block_checksum};
 use common::fs::{BLOCK, InodeNo};
+use common::mask::ByteMask;
 use common::{log_warn, log_warnx};
 use std::borrow::Cow;
 use std::io;
+use std::ops::Range;
 
 pub(super) const SUM_LEN: usize = 4;
 
@@ -88,14 +90,21 @@ fn decode_sum(bytes: &[u8]) -> u32 {
     bytes.try_into().map_or(UNKNOWN, u32::from_be_bytes)
 }
 
-/// The byte range that an operation changes, and the state of the partly overwritten blocks at its
-/// two ends.  A block that was corrupt before a partial overwrite is still corrupt after it.
-#[derive(Clone, Copy)]
+/// Divides the bytes of `mask`, which begins at `offset` in its file, at the ends of blocks.
+pub(super) fn blocks_of(offset: u64, mask: &ByteMask) -> impl Iterator<Item = Range<usize>> {
+    let end = offset + mask.covered() as u64;
+    let within = move |at: u64| (at.clamp(offset, end) - offset) as usize;
+    (offset / BLOCK..end.div_ceil(BLOCK)).map(move |n| within(n * BLOCK)..within((n + 1) * BLOCK))
+}
+
+/// The byte range that an operation changes, and the state of the partly overwritten blocks: those
+/// at its two ends, and any between them that a mask does not select whole.  A block that was
+/// corrupt before a partial overwrite is still corrupt after it.
 pub(super) struct Edges {
     from: u64,
     to: u64,
-    /// For each end that failed verification: the block number, and BAD or UNVERIFIED.
-    markers: [Option<(u64, u32)>; 2],
+    /// For each of them that failed verification: the block number, and BAD or UNVERIFIED.
+    markers: Vec<(u64, u32)>,
     /// One of the blocks is BAD and was not recorded as such before.
     is_new_damage: bool,
 }
@@ -105,7 +114,7 @@ impl Edges {
     /// UNVERIFIED if the block failed verification before it was partly overwritten.  A corrupt
     /// block must never have a valid checksum, which a checkpoint could make durable.
     fn stored(&self, block: u64, checksum: u32) -> u32 {
-        let mut markers = self.markers.iter().flatten();
+        let mut markers = self.markers.iter();
         markers
             .find(|(at, _)| *at == block)
             .map_or(checksum, |(_, marker)| *marker)
@@ -222,8 +231,8 @@ impl Store {
     }
 
     /// Before `op`, with a payload of `len` bytes, changes a file: verifies the partly overwritten
-    /// blocks at both ends, so that their new checksums hide no corruption.  Recreates a missing
-    /// backing file.  None if no data changes.
+    /// blocks, so that their new checksums hide no corruption.  Recreates a missing backing file.
+    /// None if no data changes.
     pub(super) fn verify_edges(
         &self,
         op: &DataOp,
@@ -258,11 +267,19 @@ impl Store {
         let last = Some(to / BLOCK).filter(|last| Some(*last) != first);
         let marker = |block: u64| Some((block, self.damage_marker(ino, block, is_replay)?));
         let last = last.filter(|_| is_unaligned(to)).and_then(marker);
-        let markers = [first.and_then(marker), last.filter(|_| has_rest())];
+        let mut markers = Vec::from_iter(first.and_then(marker));
+        markers.extend(last.filter(|_| has_rest()));
+        if let Some(mask) = op.mask() {
+            let partial = blocks_of(from, mask).filter(|part| !mask.contains(part.clone()));
+            let partial = partial.map(|part| (from + part.start as u64) / BLOCK);
+            markers.extend(partial.filter_map(marker));
+            markers.sort_unstable();
+            markers.dedup();
+        }
         let is_new = |(block, marker): (u64, u32)| {
             marker == BAD && matches!(self.checksums(ino, block, 1), Ok(known) if known != [BAD])
         };
-        let is_new_damage = markers.into_iter().flatten().any(is_new);
+        let is_new_damage = markers.iter().copied().any(is_new);
         Some(Edges {
             from,
             to,
@@ -301,17 +318,17 @@ impl Store {
     pub(super) fn update_checksums(
         &self,
         op: &DataOp,
-        edges: Edges,
+        edges: &Edges,
         bytes: &[u8],
     ) -> io::Result<()> {
-        let Edges { from, to, .. } = edges;
+        let Edges { from, to, .. } = *edges;
         let ino = op.ino();
         let table = self.checksum_table();
         match op {
-            DataOp::Write { offset, .. } => self.checksum_write(ino, &edges, *offset, bytes)?,
+            DataOp::Write { offset, .. } => self.checksum_write(ino, edges, *offset, bytes)?,
             DataOp::Spill { contents, .. } => {
                 table.truncate_checksums(ino, contents.len() as u64)?;
-                self.checksum_write(ino, &edges, 0, contents)?;
+                self.checksum_write(ino, edges, 0, contents)?;
             }
             DataOp::Truncate { size, .. } => {
                 table.truncate_checksums(ino, *size)?;
@@ -320,12 +337,12 @@ impl Store {
                 if checksum_files(*size) > 0 && !table.has_checksum_file(ino) {
                     let _ = self.data.truncate(checksum_file(ino), 0);
                 }
-                self.checksum_edge(ino, &edges, *size)?;
+                self.checksum_edge(ino, edges, *size)?;
             }
             DataOp::Zero { .. } => {
                 table.clear_checksums(ino, from.div_ceil(BLOCK), to / BLOCK)?;
-                self.checksum_edge(ino, &edges, from)?;
-                self.checksum_edge(ino, &edges, to)?;
+                self.checksum_edge(ino, edges, from)?;
+                self.checksum_edge(ino, edges, to)?;
             }
             DataOp::Remove { .. } => {
                 let deleted = self.meta.write().delete(&key(ino));
@@ -334,7 +351,7 @@ impl Store {
             DataOp::Reserve { .. } | DataOp::Copy { .. } => return Ok(()),
         }
         self.damage.touch(ino, from, to);
-        for (block, marker) in edges.markers.into_iter().flatten() {
+        for &(block, marker) in &edges.markers {
             self.set_checksums(ino, block, &[marker])?;
             let at = (ino, block * BLOCK / EXTENT_BYTES);
             self.damage.report(at);
@@ -364,13 +381,11 @@ impl Store {
             let at = block * BLOCK;
             let start = at.checked_sub(offset).map(|start| start as usize);
             let whole = start.and_then(|start| bytes.get(start..start + BLOCK as usize));
-            checksums.push(match whole {
+            let checksum = match whole {
                 Some(whole) => block_checksum(whole),
-                None => edges.stored(
-                    block,
-                    block_checksum(&self.data.read(ino, at, BLOCK as usize)?),
-                ),
-            });
+                None => block_checksum(&self.data.read(ino, at, BLOCK as usize)?),
+            };
+            checksums.push(edges.stored(block, checksum));
         }
         self.set_checksums(ino, blocks.start, &checksums)
     }

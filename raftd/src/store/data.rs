@@ -199,11 +199,12 @@ impl Data {
         Ok(bytes)
     }
 
-    /// Applies `op` to its backing file.  `old_size` is the inode's size before the entry.  Returns
-    /// how many of `bytes` an indirect write had already put in place.
+    /// Applies `op` to its backing file.  `old_size` is the inode's size before the entry.  A write
+    /// stores all of `bytes`, so the caller must have applied its mask.  Returns how many of them an
+    /// indirect write had already put in place.
     pub fn apply(&self, op: &DataOp, old_size: u64, bytes: &[u8]) -> io::Result<u64> {
         match *op {
-            DataOp::Write { ino, offset } => {
+            DataOp::Write { ino, offset, .. } => {
                 let len = bytes.len() as u64;
                 let range = offset..offset + len;
                 self.account_write(len)?;

@@ -26,6 +26,7 @@
 //! 3. `checkpoint` makes both durable up to an index C, after which the log up to C can be purged.
 //!
 //! `account` keeps the bytes and inodes that an entry needs from all other uses of the disk.
+//! `history` remembers which bytes the recent entries have changed.
 //!
 //! Two invariants make this safe.  An entry is durable in the local log before it is applied, and
 //! the log is purged only up to the last checkpoint.  After a crash the metadata is at C and the
@@ -75,6 +76,7 @@ mod data_path;
 pub mod datadir;
 mod error;
 mod file_io;
+pub mod history;
 mod holes;
 pub mod indirect;
 pub mod limits;
@@ -95,6 +97,7 @@ pub mod wal;
 pub use self::error::{CLONED, StoreError};
 pub use self::file_io::SHRINK_MAX;
 
+use self::history::WriteHistory;
 use self::queue::Queues;
 use crate::env::clock::unix_time;
 use crate::env::exit;
@@ -122,6 +125,7 @@ use open::Markers;
 use position::Position;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::{fmt, io};
 use tokio::sync::watch;
@@ -211,6 +215,8 @@ pub struct Store {
     source_lags: AtomicBool,
     /// The extents of file data that await repair.
     pub damage: DamageMap,
+    /// Set before apply starts, if a kernel can ask for it.
+    pub history: OnceLock<WriteHistory>,
     rejoin_id: Option<StoreId>,
     lost_peers: Mutex<Option<Vec<(NodeId, StoreId)>>>,
     is_expelled: bool,
@@ -299,6 +305,7 @@ impl Store {
             unreadable_journals: Mutex::new(unreadable),
             lost_copies_upto: tail.map_or(0, |id| id.index),
             missing_upto: Mutex::default(),
+            history: OnceLock::new(),
             _registration: registration,
             _lock: lock,
         })

@@ -127,7 +127,10 @@ impl Load {
         let len = u64::from(job.payload.len);
         let is_in_memory = matches!(job.payload.at, Location::Memory(_));
         let (work, held) = match job.op {
-            DataOp::Write { .. } => (len, u64::from(is_in_memory) * len),
+            DataOp::Write { ref mask, .. } => {
+                let mask = mask.as_ref().map_or(0, |mask| size_of_val(mask.words()));
+                (len, u64::from(is_in_memory) * len + mask as u64)
+            }
             DataOp::Spill { ref contents, .. } => (0, contents.capacity() as u64),
             DataOp::Truncate { size, .. } => (job.old_size.saturating_sub(size), 0),
             DataOp::Zero { len, .. } | DataOp::Reserve { len, .. } => (len, 0),

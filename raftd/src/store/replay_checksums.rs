@@ -54,7 +54,7 @@ impl ReplayChecksums {
         old_size: u64,
     ) -> io::Result<()> {
         let (ino, bytes) = match *op {
-            DataOp::Write { ino, offset } => (ino, offset..offset + len),
+            DataOp::Write { ino, .. } => (ino, op.changed_range(len).unwrap_or_default()),
             DataOp::Truncate { ino, size } if size > old_size => (ino, size..size),
             _ => return Ok(()),
         };
@@ -77,7 +77,7 @@ impl ReplayChecksums {
         if bytes.is_empty() {
             Ok(())
         } else {
-            mark_beside(store, ino, &bytes, old_blocks)
+            mark_beside(store, ino, &bytes, op.mask().is_some(), old_blocks)
         }
     }
 }
@@ -135,9 +135,16 @@ fn clear_holes(store: &Store, ino: InodeNo, from: u64, old_blocks: u64) -> io::R
 
 /// Marks as UNVERIFIED, for a peer to check, the blocks beside a write of `bytes` that may hold
 /// garbage after a power cut: they may share a disk block with its ends, have no checksum, and are
-/// not all zeros outside of `bytes`.
-fn mark_beside(store: &Store, ino: InodeNo, bytes: &Range<u64>, old_blocks: u64) -> io::Result<()> {
-    let before = bytes.start - bytes.start % DISK_BLOCK..bytes.start;
+/// not all zeros outside of `bytes`.  If the write `is_masked`, the blocks within `bytes` count too.
+fn mark_beside(
+    store: &Store,
+    ino: InodeNo,
+    bytes: &Range<u64>,
+    is_masked: bool,
+    old_blocks: u64,
+) -> io::Result<()> {
+    let kept_until = if is_masked { bytes.end } else { bytes.start };
+    let before = bytes.start - bytes.start % DISK_BLOCK..kept_until;
     let after = bytes.end..bytes.end.next_multiple_of(DISK_BLOCK);
     let mut allocation = Allocation::of(store, ino);
     for side in [before, after].into_iter().filter(|side| !side.is_empty()) {

@@ -43,7 +43,9 @@ pub fn holes_beside(v: &View<'_>, cmd: &Command) -> MetaResult<Vec<Range<u64>>> 
     let Some(limit) = end.checked_next_multiple_of(DISK_BLOCK) else {
         return Ok(holes);
     };
-    let before = (start - start % DISK_BLOCK) / BLOCK..start.div_ceil(BLOCK);
+    // A masked write also keeps bytes within its range.
+    let kept_until = cmd.op.mask().map_or(start, |_| end);
+    let before = (start - start % DISK_BLOCK) / BLOCK..kept_until.div_ceil(BLOCK);
     let after = before.end.max(end / BLOCK)..limit / BLOCK;
     let ino = file::of(v, ino)?;
     for block in before.chain(after) {
@@ -63,7 +65,7 @@ pub fn holes_beside(v: &View<'_>, cmd: &Command) -> MetaResult<Vec<Range<u64>>> 
 /// `holes`, both ends of any gap behind its old end, and a new last block.
 pub fn insert(ops: &mut Vec<DataOp>, mut holes: Vec<Range<u64>>, old_size: u64, len: u64) {
     let change = ops.iter().enumerate().find_map(|(i, op)| match *op {
-        DataOp::Write { ino, offset } => Some((i, ino, offset)),
+        DataOp::Write { ino, offset, .. } => Some((i, ino, offset)),
         DataOp::Truncate { ino, size } => Some((i, ino, size)),
         _ => None,
     });

@@ -30,6 +30,7 @@
 //! On a full disk replay may stall for days, and the peers need this node's vote.
 
 use super::account::Need;
+use super::history::Written;
 use super::position::Position;
 use super::queue::Job;
 use super::types::{Entry, EntryPayload, LogId, StoredMembership, TypeConfig};
@@ -304,6 +305,11 @@ impl Applier {
         let (verdict, mut effects, old_size) = fs::apply::apply_step(&mut tx, index, step)?;
         if let Some((ino, op)) = written.zip(effects.data.last()) {
             store.log.indirect().note_file(ino, op.ino());
+        }
+        if let Some(history) = store.history.get()
+            && let Some((ino, version, written)) = Written::by(cmd, &effects.changes, old_size)
+        {
+            history.add(ino, version, &written);
         }
         if let Some(log_id) = ends {
             tx.save(meta::LAST_APPLIED, &log_id, "last applied")?;

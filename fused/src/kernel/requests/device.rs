@@ -181,11 +181,8 @@ impl Device {
         match lock_in(at, end, owner, pid, typ) {
             Some(lock_in) => self.ops.lock(call(req).id, caller, lock_in, wait, reply),
             None => {
-                let kind = CallKind::Repeatable;
-                let changed = Changed::default();
-                let reply = self.ops.interruptible_as(call(req), kind, changed, reply);
                 let range = LockRange::new(at.offset, end);
-                self.ops.unlock(caller.pid, at.ino, owner, range, reply);
+                self.ops.unlock(call(req), at, owner, range, reply);
             }
         }
     }

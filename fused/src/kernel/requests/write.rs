@@ -60,19 +60,27 @@ impl Device {
             flags: flags.0,
             pid,
             mapped,
+            mask: None,
             kill_priv: self.ops.kill_priv(Caller { cred, pid }, at.ino, kills),
             is_ambiguous: false,
         };
         self.ops.recognize_append(pid, &mut write);
-        let appends = write.flags & libc::O_APPEND != 0;
+        let flags = write.flags;
+        let appends = flags & libc::O_APPEND != 0;
         let ops = self.ops.clone();
         let len = data.len() as u64;
         let reply = Serial::new(tag, reply);
         let reply: Reply<u32> = Box::new(move |result| match result {
-            Ok(len) => reply.send_counted(len.into(), |reply| reply.written(len)),
+            Ok(len) => {
+                if !mapped {
+                    ops.note_written(at.ino, at.offset + u64::from(len));
+                }
+                reply.send_counted(len.into(), |reply| reply.written(len));
+            }
             Err(e) => {
                 if !mapped {
-                    ops.expect_rollback(at, len, flags.0, pid, e);
+                    ops.expect_rollback(at, len, flags, pid, e);
+                    ops.note_failed_write(at);
                 }
                 reply.send(|reply| reply.error(errno(e)));
             }

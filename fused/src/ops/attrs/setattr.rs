@@ -50,7 +50,7 @@ impl State {
     /// Updates the caches after this mount's SETATTR has resulted in `attr`, at log `index`.
     pub(in crate::ops) fn note_setattr(&mut self, attr: &Attr, index: u64) {
         if let Some(inode) = self.inodes.get(attr.ino) {
-            inode.version = Some(attr.data_version);
+            inode.note_local_version(attr.data_version);
             inode.set_access(Access::of(attr));
         }
         self.inodes.invalidate_checksums(attr.ino, Some(attr.size));
@@ -237,6 +237,7 @@ impl Ops {
             }
         };
         state.note_setattr(&attr, response.index);
+        self.catch_up_pages(&mut state, ino);
         let out = state.prepare_mutation_attr(attr, response.index);
         state.inodes.drop_if_unused(ino);
         drop(state);

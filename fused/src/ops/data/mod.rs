@@ -13,7 +13,8 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! File data: opening, reading and writing.  An open sees all that was closed before on any node
-//! (open.rs, size.rs), and a read sees the earlier writes of this mount (read.rs, write.rs).
+//! (open.rs, size.rs), and a read sees the earlier writes of this mount (read.rs, write.rs).  A
+//! write is stored, or sync.rs reports its loss.  writeback.rs has the writes of mappings.
 
 mod appends;
 mod open;
@@ -23,7 +24,9 @@ mod read_lease;
 mod read_queue;
 mod size;
 mod sparse;
+mod sync;
 mod write;
+mod writeback;
 
 use self::appends::Appends;
 pub use self::open::OpenOut;
@@ -59,6 +62,9 @@ pub(super) struct Data {
     control_bytes: u64,
     /// The last append that was corked (write.rs).  It may have been sent since.
     last_corked: Option<ReqId>,
+    /// The number of unanswered writebacks, and the key of the last one in `Mapping::writebacks`.
+    writebacks: usize,
+    last_writeback: ReqId,
     appends: Appends,
     /// Files opened by MKNOD on OpenBSD: the creating thread, the handle, and its timer's ID.
     preopened: HashMap<InodeNo, (u32, Fh, ReqId)>,
@@ -87,6 +93,10 @@ impl Data {
     /// out of it.
     pub fn invalidate_all(&mut self, index: u64) {
         self.open_cache.invalidate_all(index);
+    }
+
+    pub fn writebacks(&self) -> usize {
+        self.writebacks
     }
 
     pub fn is_low_on_space(&self) -> bool {

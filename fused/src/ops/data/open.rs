@@ -78,7 +78,13 @@ impl State {
         let appends = flags & libc::O_APPEND != 0 && (write || !may_map);
         let direct = self.strict || appends || (!may_map && (flags & O_DIRECT != 0 || uncacheable));
         inode.activate().opens += 1;
-        let fh = self.handles.open(Handle::new(ino, write, sync, direct));
+        let mut handle = Handle::new(ino, write, sync, direct);
+        handle.can_map = flags & libc::O_ACCMODE == libc::O_RDWR;
+        if handle.can_map && self.cache_mode == CacheMode::Kernel {
+            // The open drops all older pages before it returns.
+            inode.allow_mapping(inode.newest_version);
+        }
+        let fh = self.handles.open(handle);
         OpenOut {
             fh,
             keep_cache: false,
@@ -117,6 +123,7 @@ impl State {
     pub(in crate::ops) fn revalidate_page_cache(&mut self, attr: &Attr) -> bool {
         let version = Some(attr.data_version);
         let inode = self.inodes.get_or_new(attr.ino);
+        inode.newest_version = inode.newest_version.max(attr.data_version);
         let is_same = std::mem::replace(&mut inode.version, version) == version;
         is_same && !inode.kernel_cache.has_stale_pages()
     }

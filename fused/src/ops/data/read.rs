@@ -153,7 +153,8 @@ impl Ops {
         let size = size.min(IO_MAX as u32);
         let range = offset..offset.saturating_add(u64::from(size));
         let mut state = lock(&self.state);
-        if state.handles.has_lost_lock(fh) {
+        // A mapping that has lost changes would get these pages too, without a fault of its own.
+        if state.handles.has_lost_lock(fh) || buffered && state.handles.has_lost_mapping(ino) {
             drop(state);
             return reply(Err(Errno::EIO));
         }
@@ -190,9 +191,24 @@ impl Ops {
     }
 
     /// Serves a READ from the first source that has it: readahead buffer, backing file, raftd.
-    fn read_now(&self, cred: Cred, at: FilePos, size: u32, buffered: bool, reply: DataReply) {
+    pub(super) fn read_now(
+        &self,
+        cred: Cred,
+        at: FilePos,
+        size: u32,
+        buffered: bool,
+        reply: DataReply,
+    ) {
         let FilePos { ino, offset, .. } = at;
         let mut state = lock(&self.state);
+        if buffered {
+            self.catch_up_pages(&mut state, ino);
+            if let Some(mapping) = state.inodes.mapping(ino) {
+                mapping
+                    .pages
+                    .note_read(offset..offset.saturating_add(size.into()));
+            }
+        }
         let data = state.data.open_cache.data(ino);
         if let Some(data) = data.filter(|_| !state.inodes.has_pending(ino)) {
             drop(state);

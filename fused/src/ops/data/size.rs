@@ -19,6 +19,7 @@ use crate::ops::errno::errno;
 use crate::ops::request::unexpected_response;
 use crate::ops::{Locked, OnResume, Ops, Response, State, Ticket};
 use crate::state::invalidate::InodeInval;
+use crate::state::kernel_cache::PAGE;
 use crate::util::lock;
 use common::fs::{Cred, InodeNo};
 use common::msg::{FsOp, FsRep};
@@ -93,6 +94,7 @@ impl Ops {
         if let Some(cache) = cache.filter(|_| !self.invalidations.is_queued(ino)) {
             cache.note_notified(now);
         }
+        self.catch_up_pages(&mut state, ino);
     }
 
     /// Invalidates the pages of `ino` from offset `from`, or postpones that during a size check.
@@ -235,6 +237,10 @@ impl Ops {
             if let Some(inode) = state.inodes.get(ino) {
                 inode.kernel_cache.begin_notify(None);
                 inode.kernel_cache.raise_min_size(size);
+                // A page that has only this byte is complete, so the kernel does not read it.
+                if size % PAGE == 1 {
+                    inode.kernel_cache.add_pages(size);
+                }
             }
             let data = None;
             let eof = Some((size, last));

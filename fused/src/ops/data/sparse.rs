@@ -156,6 +156,7 @@ impl Ops {
         let suid_cleared = inode.record_write(&attr, response.index, end);
         state.inodes.drop_if_unused(ino);
         state.note_local_inode_change(ino, Some(&attr), response.index);
+        self.catch_up_pages(&mut state, ino);
         drop(state);
         ready.into_iter().for_each(|wake| wake(self));
         if suid_cleared {
@@ -164,17 +165,19 @@ impl Ops {
         reply(Ok(()));
     }
 
-    /// Handles SEEK_DATA and SEEK_HOLE, once earlier writes past `offset` are applied.
+    /// Handles SEEK_DATA and SEEK_HOLE, once earlier writes and mapped changes past `offset` are
+    /// applied.
     pub fn lseek(&self, cred: Cred, ino: InodeNo, offset: u64, hole: bool, reply: Reply<u64>) {
         let op = FsOp::Seek { ino, offset, hole };
-        let resume: Wake = Box::new(move |ops| {
+        let seek: Wake = Box::new(move |ops| {
             ops.request(cred, op, move |_, response| match response.result {
                 Ok(FsRep::Offset(at)) => reply(Ok(at)),
                 Ok(_) => unexpected_response(),
                 Err(e) => reply(Err(errno(e))),
             });
         });
-        self.after_pending(ino, Some(offset..u64::MAX), resume);
+        let wait = move |ops: &Ops| ops.after_pending(ino, Some(offset..u64::MAX), seek);
+        self.flush_mapping(ino, offset, Box::new(wait));
     }
 }
 

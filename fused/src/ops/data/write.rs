@@ -12,13 +12,13 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! WRITE, FLUSH and FSYNC, and waiting for pending mutations.
+//! WRITE, and waiting for pending mutations.
 //!
 //! ```text
 //! WRITE --> pending --Accepted--> acknowledged --response--> applied
 //!              |                       |
-//!              +-- error or timeout:   +-- error or timeout: stored in the handle
-//!                  returned                for the next write, fsync or close
+//!              +-- error or timeout:   +-- error or timeout: stored for the file
+//!                  returned                (state/handle/write_errors.rs)
 //! ```
 //!
 //! A small write does not wait for `Accepted`.  It uses the control channel, like every request
@@ -29,25 +29,25 @@
 //! An append is corked, that is held back, while an earlier write to its file is pending.  Further
 //! appends through the same handle extend it.  It is sent when a write completes, or before any
 //! other message on the control channel, so nothing that depends on it can overtake it.
-//!
-//! sync(2) and syncfs(2) commit nothing: fuse_sync_fs sends no request to an ordinary FUSE server.
 
 use super::appends::Placement;
 use crate::ops::errno::errno;
 use crate::ops::locks::Step;
 use crate::ops::request::unexpected_response;
-use crate::ops::{Caller, Completion, FilePos, Locked, Ops, Reply, Response, State, Wake};
+use crate::ops::{Completion, FilePos, Locked, Ops, Reply, Response, State, Wake};
 use crate::raftd::{RaftdChannel, SMALL_PAYLOAD_MAX};
-use crate::state::handle::{Report, Rollback, Unapplied};
+use crate::state::handle::{Rollback, Unapplied};
 use crate::state::{CacheMode, Outdated};
 use crate::util::lock;
 use common::early_reply::{Returns, WriteFacts};
 use common::fs::{Cred, FILE_MAX, Fh, FsError, IO_MAX, InodeNo, KillPriv};
 use common::log_warnx;
+use common::mask::ByteMask;
 use common::msg::{FsOp, FsRep, FusedToRaftd};
 use common::sys::file::O_DIRECT;
 use nix::errno::Errno;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
@@ -63,6 +63,8 @@ pub struct WriteIn<'a> {
     pub pid: u32,
     /// Writeback of a mapping, for which the kernel only guesses the handle and the caller.
     pub mapped: bool,
+    /// The bytes that a writeback stores, once writeback.rs has found them.
+    pub mask: Option<ByteMask>,
     pub kill_priv: KillPriv,
     /// It may not be an append at all, so it fails unless it lands at its offset.
     pub is_ambiguous: bool,
@@ -71,12 +73,14 @@ pub struct WriteIn<'a> {
 /// A WRITE in flight.  `reply` is None once the kernel has been answered.
 pub struct PendingWrite {
     ino: InodeNo,
-    pub(in crate::ops) fh: Option<Fh>,
+    /// None for a writeback.
+    fh: Option<Fh>,
     offset: u64,
     pub(in crate::ops) len: u32,
     append: bool,
     is_ambiguous: bool,
     direct: bool,
+    is_masked: bool,
     pub(in crate::ops) sync: bool,
     /// It was sent on the control channel.
     on_control: bool,
@@ -103,12 +107,6 @@ fn control_cost(len: u32) -> u64 {
     u64::from(len) + 1024
 }
 
-/// Replies with the write error in `failed`, or else with `result`.
-fn reply_or_report(failed: Option<Report>, result: Result<(), FsError>, reply: Reply<()>) {
-    let result = failed.as_ref().map_or(result, |report| Err(report.error));
-    reply(result.map_err(errno));
-}
-
 /// Copies `write`, and returns the callback that starts it over after a wait, or fails it with
 /// `error` if the wait has failed.
 fn resume_write(
@@ -133,14 +131,22 @@ fn resume_write(
 
 impl State {
     /// Whether the reply must wait until the write is applied.  Besides O_SYNC, this holds for
-    /// writeback of a mapping, where no program waits and the kernel passes an error on to msync(2)
-    /// and fsync(2), and for a file with no open handle that could report an error later.
-    fn is_sync(&self, write: &WriteIn<'_>) -> bool {
+    /// a file with no open handle that could report an error later.  It also holds for a writeback,
+    /// whose error the kernel passes on to msync(2), unless fused has asked for it: the kernel then
+    /// sends one page at a time, and each would take a commit.
+    fn is_sync(&mut self, write: &WriteIn<'_>) -> bool {
+        if write.mapped {
+            let is_flushed = self
+                .inodes
+                .mapping(write.at.ino)
+                .is_some_and(|it| it.flushes > 0);
+            return self.strict || !is_flushed || write.mask.is_none();
+        }
         let requested = write.flags & (libc::O_SYNC | libc::O_DSYNC) != 0;
         let handle = self.handles.get(write.at.fh);
         match handle.filter(|handle| handle.ino == write.at.ino) {
-            Some(handle) => requested || write.mapped || handle.sync,
-            None => requested || write.mapped || !self.handles.has_writer(write.at.ino),
+            Some(handle) => requested || handle.sync,
+            None => requested || !self.handles.has_writer(write.at.ino),
         }
     }
 
@@ -148,29 +154,31 @@ impl State {
     /// index (`keep_index`).  Returns true if that completes the write, so that it is not sent to
     /// raftd.
     fn absorb_index_writeback(&mut self, write: &WriteIn<'_>) -> bool {
-        write.mapped && self.keep_index(write.at.ino, write.at.offset, write.data)
-    }
-
-    /// The write error to report at FLUSH.  On Linux it is not cleared: every close of a duplicated
-    /// descriptor sends FLUSH, also in a child process that would ignore the error.
-    fn close_error(&mut self, fh: Fh) -> Option<Report> {
-        match self.cache_mode {
-            CacheMode::Kernel => self.handles.error(fh).map(Report::from),
-            CacheMode::Fused => self.handles.take_error(fh),
-        }
+        write.mapped
+            && write.mask.is_none()
+            && self.keep_index(write.at.ino, write.at.offset, write.data)
     }
 }
 
 impl Ops {
-    /// Adds the flags that OpenBSD omits to a WRITE of thread `pid`.  Does nothing on Linux.
+    /// Makes O_APPEND in the flags of a WRITE of thread `pid` say whether it is an append.  OpenBSD
+    /// omits the flag, and Linux sends it despite RWF_NOAPPEND (state/size_bounds.rs).
     pub fn recognize_append(&self, pid: u32, write: &mut WriteIn<'_>) {
         let FilePos { ino, offset, .. } = write.at;
         let len = write.data.len();
-        match lock(&self.state)
-            .data
-            .appends
-            .classify_write(ino, pid, offset, len)
-        {
+        let mut state = lock(&self.state);
+        if state.cache_mode == CacheMode::Kernel {
+            if let Some(cache) = state.inodes.kernel_cache(ino) {
+                if !cache.size_bounds.may_be(offset) {
+                    write.flags &= !libc::O_APPEND;
+                }
+                cache
+                    .size_bounds
+                    .raise_max(offset.saturating_add(len as u64));
+            }
+            return;
+        }
+        match state.data.appends.classify_write(ino, pid, offset, len) {
             Placement::AtOffset => (),
             Placement::AtEnd => write.flags |= libc::O_APPEND,
             Placement::Ambiguous => {
@@ -180,9 +188,17 @@ impl Ops {
         }
     }
 
+    /// Records that the kernel is told of a successful write(2) up to `end`.
+    pub fn note_written(&self, ino: InodeNo, end: u64) {
+        if let Some(cache) = lock(&self.state).inodes.kernel_cache(ino) {
+            cache.size_bounds.note_written(end);
+        }
+    }
+
     /// Handles WRITE: waits if too much data is queued for raftd, then sends it.  Fails instead if
     /// an earlier, acknowledged write on the handle has failed, or the mount cannot be written.
-    pub fn write(&self, cred: Cred, write: WriteIn<'_>, reply: Reply<u32>) {
+    pub fn write(self: &Arc<Self>, cred: Cred, write: WriteIn<'_>, reply: Reply<u32>) {
+        let (parts, reply) = self.begin_writeback(&write, reply);
         let deadline = self.deadline();
         let end = write.at.offset.saturating_add(write.data.len() as u64);
         if end > FILE_MAX {
@@ -198,18 +214,21 @@ impl Ops {
             return self.fail_write(&write, FsError::TimedOut, reply);
         }
         let state = self.throttle_held(lock(&self.state));
-        let state = if write.mapped {
-            state
+        if !write.mapped {
+            let state = self.await_releases(state, write.pid);
+            self.admit_write(state, cred, write, deadline, reply);
+        } else if parts.is_empty() {
+            self.admit_write(state, cred, write, deadline, reply);
         } else {
-            self.await_releases(state, write.pid)
-        };
-        self.admit_write(state, cred, write, deadline, reply);
+            drop(state);
+            self.merge_writeback(cred, write, parts, deadline, reply);
+        }
     }
 
     /// Sends a write, or fails it if its process has lost a lock or its handle has an error.  It
     /// first waits if it relies on a lock whose lease has ended, or needs the guard of an SQLite
     /// database (locks/sqlite.rs), and then starts over.
-    fn admit_write(
+    pub(super) fn admit_write(
         &self,
         mut state: Locked,
         cred: Cred,
@@ -243,13 +262,12 @@ impl Ops {
         let op = self.write_op(&mut state, &write);
         let len = write.data.len();
         let is_o_direct = write.flags & O_DIRECT != 0;
-        let failed = if write.mapped {
+        let error = if write.mapped {
             // Writeback uses an arbitrary writable handle, whose errors are not its own.
-            state.is_under_lost_lock(ino).then(|| FsError::Io.into())
+            state.is_under_lost_lock(ino).then_some(FsError::Io)
         } else {
             state.handles.write_error(fh, offset, len, is_o_direct)
         };
-        let error = failed.as_ref().map(|report| report.error);
         if let Some(e) = error.or_else(|| state.local_refusal(&self.mount, &op)) {
             drop(state);
             return self.fail_write(&write, e, reply);
@@ -276,23 +294,22 @@ impl Ops {
             append,
             kill_priv: write.kill_priv,
             sync: state.is_sync(write) || outdates_pages,
+            mask: write.mask.clone(),
         }
     }
 
     /// Fails a write that was never sent.  Also drops its pages, so that the rejected data is
-    /// neither read nor written back later: Linux has copied it there already.
+    /// neither read nor written back later: Linux has copied it there already.  For a writeback,
+    /// `begin_writeback` has arranged that.
     fn fail_write(&self, write: &WriteIn<'_>, e: FsError, reply: Reply<u32>) {
         let FilePos { ino, offset, .. } = write.at;
         if write.mapped {
-            if lock(&self.state).locks.unwritten.has(ino, offset) {
+            if write.mask.is_none() && lock(&self.state).locks.unwritten.has(ino, offset) {
                 return reply(Ok(write.data.len() as u32));
             }
-            lock(&self.state).on_lost_writeback(ino, e);
-            if let Some(inode) = lock(&self.state).inodes.get(ino) {
-                inode.version = None;
-            }
+        } else {
+            self.invalidate_inode(ino, Some(offset));
         }
-        self.invalidate_inode(ino, Some(if write.mapped { 0 } else { offset }));
         reply(Err(errno(e)));
     }
 
@@ -347,6 +364,7 @@ impl Ops {
             append,
             is_ambiguous: write.is_ambiguous,
             direct,
+            is_masked: write.mask.is_some(),
             sync,
             on_control,
             reply: Some(reply),
@@ -362,6 +380,11 @@ impl Ops {
             offset..end
         };
         let inode = state.inodes.get_or_new(ino);
+        let bypasses_pages = direct || !write.mapped && write.flags & O_DIRECT != 0;
+        if let Some(mapping) = inode.mapping().filter(|_| bypasses_pages) {
+            let bytes = offset..if append { u64::MAX } else { end };
+            mapping.pages.begin_direct_write(id, bytes);
+        }
         inode.begin_mutation(id, range, Outdated::AttrsAndData);
         if !direct {
             inode.kernel_cache.add_pages(end);
@@ -455,15 +478,25 @@ impl Ops {
         if write.on_control {
             state.data.control_bytes -= control_cost(write.len);
         }
-        match (write.fh, &response.result) {
-            (None, Ok(_)) => state.locks.unwritten.remove(ino, write.offset..end),
-            (None, Err(_)) if state.locks.unwritten.has(ino, write.offset) => {
+        if let Some(mapping) = state.inodes.mapping(ino) {
+            let written = match &response.result {
+                Ok(FsRep::Written { offset, attr }) => {
+                    Some((*offset..offset + u64::from(write.len), attr.data_version))
+                }
+                _ => None,
+            };
+            mapping.pages.end_write(response.ticket.id, written);
+        }
+        let may_be_index = write.fh.is_none() && !write.is_masked;
+        match response.result {
+            Ok(_) if may_be_index => state.locks.unwritten.remove(ino, write.offset..end),
+            Err(_) if may_be_index && state.locks.unwritten.has(ino, write.offset) => {
                 drop(state);
                 ready.into_iter().for_each(|wake| wake(self));
                 return write.reply.map_or((), |reply| reply(Ok(write.len)));
             }
-            (None, Err(e)) => state.on_lost_writeback(ino, *e),
-            (Some(_), _) => {}
+            Err(_) if write.fh.is_none() => state.on_lost_writeback(ino),
+            _ => {}
         }
         let (offset, attr) = match response.result {
             Ok(FsRep::Written { offset, attr }) => (offset, attr),
@@ -485,6 +518,7 @@ impl Ops {
         if stale_pages {
             self.drop_cached_inode(&mut state, ino, Some(from));
         }
+        self.catch_up_pages(&mut state, ino);
         drop(state);
         ready.into_iter().for_each(|wake| wake(self));
         if suid_cleared {
@@ -510,7 +544,7 @@ impl Ops {
     }
 
     /// Handles a failed mutation of `ino`: invalidates the inode, runs the `ready` waiters, and
-    /// sends the error to `reply`.  If the kernel was answered early, the handle stores it.
+    /// sends the error to `reply`.  If the kernel was answered early, it is stored for the file.
     pub(in crate::ops) fn fail_mutation<T>(
         &self,
         mut state: Locked,
@@ -554,83 +588,6 @@ impl Ops {
             Err(wake) => wake(self),
             Ok(()) => self.request(Cred::default(), FsOp::WaitPending { ino }, |_, _| ()),
         }
-    }
-
-    /// Handles FLUSH, which every close(2) sends: releases the locks of `owner` and reports write
-    /// errors.  It waits until the inode's pending mutations are applied, unless the handle cannot
-    /// have made any, `async close` is set, or raftd answers `Speculative`: it holds a write
-    /// delegation, so other nodes will wait for those mutations before they read.
-    pub fn flush(&self, caller: Caller, ino: InodeNo, fh: Fh, owner: u64, reply: Reply<()>) {
-        self.end_size_check(caller.pid, ino);
-        let finish = move |ops: &Ops| ops.finish_flush(caller, ino, fh, owner, reply);
-        self.begin_fenced_flush(fh, owner, finish);
-    }
-
-    /// Continues `flush` once any fence of the handle has been dealt with (locks/fence.rs): unlocks
-    /// `owner`, waits for pending mutations where a close must, and replies with any write error.
-    fn finish_flush(&self, caller: Caller, ino: InodeNo, fh: Fh, owner: u64, reply: Reply<()>) {
-        let mut state = lock(&self.state);
-        let pending = state.inodes.has_pending(ino);
-        let locked = state.locks.note_flush(ino, fh, owner);
-        let waits_at_close = state.handles.get(fh).is_none_or(|h| h.waits_at_close);
-        state.handles.clear_creator(fh);
-        if locked {
-            return self.unlock_owner(state, ino, owner, move |ops, _| {
-                ops.reply_after_pending(ino, fh, State::close_error, Ok(()), reply);
-            });
-        }
-        drop(state);
-        if !waits_at_close || self.mount.async_close {
-            let failed = lock(&self.state).close_error(fh);
-            return reply_or_report(failed, Ok(()), reply);
-        }
-        if !pending {
-            return self.reply_after_pending(ino, fh, State::close_error, Ok(()), reply);
-        }
-        // Without this request raftd may delay the pending writes.
-        self.request(caller.cred, FsOp::Close { ino }, move |ops, response| {
-            if matches!(response.result, Ok(FsRep::Speculative)) {
-                let failed = lock(&ops.state).close_error(fh);
-                return reply_or_report(failed, Ok(()), reply);
-            }
-            let result = response.result.map(drop);
-            ops.reply_after_pending(ino, fh, State::close_error, result, reply);
-        });
-    }
-
-    /// Once the inode's pending mutations are complete, replies with the write error that `error`
-    /// finds in the handle, or else with `result`.
-    fn reply_after_pending(
-        &self,
-        ino: InodeNo,
-        fh: Fh,
-        error: fn(&mut State, Fh) -> Option<Report>,
-        result: Result<(), FsError>,
-        reply: Reply<()>,
-    ) {
-        let done: Wake = Box::new(move |ops| {
-            let failed = error(&mut lock(&ops.state), fh);
-            reply_or_report(failed, result, reply);
-        });
-        let waits = lock(&self.state).inodes.wait_pending(ino, None, done);
-        if let Err(done) = waits {
-            done(self);
-        }
-    }
-
-    /// Handles FSYNC: waits until the file's changes are committed, and reports write errors.
-    pub fn fsync(&self, cred: Cred, ino: InodeNo, fh: Fh, reply: Reply<()>) {
-        self.request(cred, FsOp::Fsync { ino }, move |ops, response| {
-            let take_error = |state: &mut State, fh| state.handles.take_error(fh);
-            ops.reply_after_pending(ino, fh, take_error, response.result.map(drop), reply);
-        });
-    }
-
-    /// Handles FSYNCDIR.  It matters only with `ahead yes`, which acknowledges uncommitted changes.
-    pub fn fsyncdir(&self, cred: Cred, ino: InodeNo, reply: Reply<()>) {
-        self.request(cred, FsOp::Fsync { ino }, |_, response| {
-            reply(response.result.map(drop).map_err(errno));
-        });
     }
 
     /// Merges the append `op`, made through `fh`, into the append that is being held back (corked).

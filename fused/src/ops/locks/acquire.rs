@@ -26,7 +26,7 @@ use super::turn::Step;
 use crate::ops::errno::errno;
 use crate::ops::interrupt::{Call, CallKind, Tracked};
 use crate::ops::request::unexpected_response;
-use crate::ops::{Caller, Completion, Ops, Reply, Response, State};
+use crate::ops::{Caller, Completion, Ops, Reply, Response, State, Ticket};
 use crate::util::lock;
 use common::fs::{Cred, Fh, FsError, InodeNo, ReqId};
 use common::lock::{LockInfo, LockKind, LockRange};
@@ -160,11 +160,40 @@ impl Ops {
             drop(state);
             return self.end_lock(call, Ok(()));
         }
+        let is_downgrade = lock_in.kind == LockKind::Shared
+            && state.locks.owners.has_write_lock(ino, owner, lock_in.range);
         drop(state);
         // An earlier unlock by the same owner must not release this lock.
         let serial = call.serial;
-        let send = Box::new(|ops: &Ops| ops.send_lock(call));
-        self.after_unlocks(ino, Some(owner), serial, send);
+        let send = if is_downgrade {
+            Ops::downgrade
+        } else {
+            Ops::send_lock
+        };
+        self.after_unlocks(
+            ino,
+            Some(owner),
+            serial,
+            Box::new(move |ops| send(ops, call)),
+        );
+    }
+
+    /// Turns a write lock into a read lock.  Like an unlock, that follows the changes that were
+    /// made under the lock, and fails if one is lost.  It is then left a write lock.
+    fn downgrade(&self, call: LockCall) {
+        let LockIn { ino, fh, .. } = call.lock_in;
+        let send = move |ops: &Ops, stored: Result<(), Errno>| {
+            let lost = lock(&ops.state).handles.take_unlock_error(fh);
+            match lost.map_or(stored, |e| Err(errno(e))) {
+                // After a signal, the program still relies on its write lock.
+                Ok(()) if call.reply.is_abandoned() => ops.end_lock(call, Err(Errno::EINTR)),
+                Ok(()) => ops.send_lock(call),
+                Err(e) => ops.end_lock(call, Err(e)),
+            }
+        };
+        let id = self.defer_reply(&mut lock(&self.state), Ticket::until(self.deadline()), send);
+        let wait = move |ops: &Ops| ops.after_writes(ino, move |ops| ops.resume_reply(id));
+        self.flush_mapping(ino, 0, Box::new(wait));
     }
 
     /// Sends the lock request to raftd.  A blocking one has no timeout, and is recorded so that a
@@ -217,6 +246,10 @@ impl Ops {
             state.locks.owners.note_grant(ino, owner, fh);
             self.add_holder(&mut state, ino, owner, holder);
             state.locks.owners.add_range(ino, owner, call.lock_in.range);
+            state
+                .locks
+                .owners
+                .set_kind(ino, owner, call.lock_in.range, call.lock_in.kind);
             if call.guard.is_some() && call.lock_in.range.is_within(&LockRange::SQLITE_DATABASE) {
                 state.locks.owners.add_range(ino, owner, PENDING);
             }

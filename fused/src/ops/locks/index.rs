@@ -172,6 +172,7 @@ impl Ops {
             let eof = Some((size.saturating_add(1), 0));
             cache.begin_notify(data);
             cache.raise_min_size(size);
+            cache.size_bounds.raise_max(size.saturating_add(1));
             self.invalidations.push_inval(ino, InodeInval { data, eof });
         }
         drop(state);

@@ -12,7 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The loss of locks to a rival, after the node's lease has expired.
+//! The loss of locks to a rival, after the node's lease has expired, and the loss of writes after
+//! which a file's handles must fail in the same way.
 
 use crate::ops::{Ops, State};
 use crate::util::lock;
@@ -23,7 +24,10 @@ impl State {
     /// Whether the dirty pages of `ino` may have been written under a lock that is lost.  A new
     /// lock is reported only after those pages are dropped.
     pub(in crate::ops) fn is_under_lost_lock(&self, ino: InodeNo) -> bool {
-        self.handles.has_writer_with_lost_lock(ino) && !self.locks.owners.is_locked(ino)
+        let owners = &self.locks.owners;
+        self.handles.has_writer_with_lost_lock(ino)
+            && !owners.is_locked(ino)
+            && !owners.is_unlocking(ino)
     }
 
     /// Makes the handles fail that must not go on after a lost write to `ino`: those of its SQLite
@@ -41,13 +45,16 @@ impl State {
         }
     }
 
-    /// Makes the handles fail that must not go on after a failed writeback of a mapping.  The kernel
-    /// may begin one at any time, so an outage can make it fail while the lease is still running.
-    /// `ReadOnly` is the refusal of a node without a quorum.
-    pub(in crate::ops) fn on_lost_writeback(&mut self, ino: InodeNo, error: FsError) {
+    /// Handles a failed writeback, whatever its cause.  The file's mappings would go back to older
+    /// data, so all of its open handles fail.  The kernel itself reports the error to fsync(2).
+    pub(in crate::ops) fn on_lost_writeback(&mut self, ino: InodeNo) {
+        let usable = self.handles.without_lost_lock(ino);
         self.on_lost_write(ino);
-        if let FsError::TimedOut | FsError::NoQuorum | FsError::ReadOnly = error {
-            self.fail_if_locked(ino);
+        self.fail_if_locked(ino);
+        self.fail_handles(ino);
+        self.handles.fail_unlocks(ino, FsError::Io);
+        for fh in usable {
+            self.handles.set_lost_mapping(fh);
         }
     }
 

@@ -16,7 +16,7 @@
 //! module records who holds them on this mount, and orders them with the data that they protect:
 //!
 //! - A grant is reported once the kernel's caches show the previous holder's writes (acquire.rs).
-//! - An unlock follows the writes that were made under the lock (unlock.rs).
+//! - An unlock follows the writes and mapped changes that were made under the lock (unlock.rs).
 //! - Without a lease, I/O under a lock waits (lease.rs).
 //! - When a lock is lost, its handles fail until they are closed (loss.rs), and so do all changes
 //!   by its process (fence.rs).
@@ -50,7 +50,7 @@ use self::turn::Turn;
 use super::Wake;
 use crate::state::saved::{Fact, Saved};
 use common::fs::{Fh, InodeNo, ReqId};
-use common::lock::LockRange;
+use common::lock::{LockKind, LockRange};
 use common::msg::Claim;
 use common::sys::holder::Holder;
 use std::collections::{HashMap, HashSet};
@@ -111,6 +111,7 @@ impl Locks {
         }
         for &(ino, owner, range) in ranges {
             self.owners.add_range(ino, owner, range);
+            self.owners.set_kind(ino, owner, range, LockKind::Exclusive);
         }
         for &(ino, owner, holder) in holders {
             self.owners.add_holder(ino, owner, holder, |_| true);

@@ -17,7 +17,7 @@
 
 use crate::state::saved::{Fact, Saved};
 use common::fs::{Fh, InodeNo};
-use common::lock::LockRange;
+use common::lock::{LockKind, LockRange};
 use common::msg::Claim;
 use common::sys::holder::Holder;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -35,6 +35,8 @@ struct OwnerLocks {
     handles: BTreeMap<Fh, Saved>,
     /// The ranges that were granted and that it has not begun to unlock, whatever their kind.
     ranges: Vec<(LockRange, Saved)>,
+    /// The parts of `ranges` that a program has locked for writing.  A successor takes all for such.
+    write_ranges: Vec<LockRange>,
     /// The processes that were granted a lock.  Several can share an open file description.
     processes: Vec<(Holder, Saved)>,
     /// A lock was granted and may still be held.
@@ -47,11 +49,22 @@ struct OwnerLocks {
 }
 
 impl OwnerLocks {
+    fn remove_write_range(&mut self, range: LockRange) {
+        let cut = Vec::from_iter(self.write_ranges.extract_if(.., |r| r.overlaps(&range)));
+        let rest = cut.iter().flat_map(|r| r.without(&range)).flatten();
+        self.write_ranges.extend(rest);
+    }
+
     /// Whether the owner has a lock that raftd has granted, and not only ones that the mount grants
     /// itself on an SQLite index.
     fn is_held_in_raftd(&self) -> bool {
         self.ranges.iter().any(|(r, _)| !r.is_within(&LOCAL))
     }
+}
+
+/// The smallest range that covers both.
+fn join(a: LockRange, b: LockRange) -> LockRange {
+    LockRange::new(a.start.min(b.start), a.end.max(b.end))
 }
 
 /// How far an unlock has come.
@@ -123,14 +136,36 @@ impl<W> LockOwners<W> {
             .ranges
             .extract_if(.., |(r, _)| r.touches(&range))
             .collect();
-        let join = |all: LockRange, (r, _): &(LockRange, _)| {
-            LockRange::new(all.start.min(r.start), all.end.max(r.end))
-        };
-        let range = joined.iter().fold(range, join);
+        let range = joined.iter().map(|(r, _)| *r).fold(range, join);
         owned
             .ranges
             .push((range, Fact::LockRange { ino, owner, range }.save()));
         owned.is_reported |= owned.inflight == 0;
+    }
+
+    /// Records the kind of the owner's lock on `range`.
+    pub fn set_kind(&mut self, ino: InodeNo, owner: u64, range: LockRange, kind: LockKind) {
+        let Some(owned) = self.table.get_mut(&(ino, owner)) else {
+            return;
+        };
+        if kind == LockKind::Shared {
+            return owned.remove_write_range(range);
+        }
+        let touching = owned.write_ranges.extract_if(.., |r| r.touches(&range));
+        let joined = touching.fold(range, join);
+        owned.write_ranges.push(joined);
+    }
+
+    /// Whether the owner has locked any part of `range` for writing.
+    pub fn has_write_lock(&self, ino: InodeNo, owner: u64, range: LockRange) -> bool {
+        let owned = self.table.get(&(ino, owner));
+        owned.is_some_and(|owned| owned.write_ranges.iter().any(|r| r.overlaps(&range)))
+    }
+
+    /// Whether a lock on `ino` is being released, and still covers the writes that precede that.
+    pub fn is_unlocking(&self, ino: InodeNo) -> bool {
+        let mut unlocks = self.unlocks.get(&ino).into_iter().flatten();
+        unlocks.any(|unlock| unlock.was_held && unlock.stage == UnlockStage::Waiting)
     }
 
     /// Records that `holder` was granted a lock, and forgets the processes that do not `exist`.
@@ -162,6 +197,7 @@ impl<W> LockOwners<W> {
         let Some(owned) = self.table.get_mut(&(ino, owner)) else {
             return;
         };
+        owned.remove_write_range(range);
         let cut: Vec<_> = owned
             .ranges
             .extract_if(.., |(r, _)| r.overlaps(&range))
@@ -306,6 +342,7 @@ impl<W> LockOwners<W> {
         owned.may_hold = false;
         owned.is_reported = false;
         owned.ranges.clear();
+        owned.write_ranges.clear();
         owned.processes.clear();
         let handles: BTreeSet<Fh> = std::mem::take(&mut owned.handles).into_keys().collect();
         if owned.inflight == 0 {

@@ -119,6 +119,11 @@ impl State {
         named.or_else(|| Some(*turns.find(|(_, turn)| turn.index == Some(ino))?.0))
     }
 
+    /// Whether `ino` is the index (X-shm) of an SQLite log that this mount has open.
+    pub(in crate::ops) fn is_sqlite_index(&self, ino: InodeNo) -> bool {
+        self.log_of(ino).is_some()
+    }
+
     /// If `ino` is an SQLite database (X), its log (X-wal), provided that this mount uses that log.
     pub(super) fn log_of_database(&self, ino: InodeNo) -> Option<InodeNo> {
         let turns = self.locks.turns.iter();

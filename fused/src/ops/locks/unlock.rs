@@ -22,11 +22,16 @@
 use super::owners::{Serial, UnlockStage};
 use crate::ops::errno::errno;
 use crate::ops::inflight::InflightRequest;
-use crate::ops::{Completion, Locked, OnResponse, Ops, Reply, Response, State, Ticket, Wake};
+use crate::ops::interrupt::{Call, CallKind, Tracked};
+use crate::ops::join::Join;
+use crate::ops::{
+    Completion, FilePos, Locked, OnResponse, Ops, Reply, Response, State, Ticket, Wake,
+};
 use crate::util::lock;
-use common::fs::{Cred, Fh, InodeNo};
+use common::fs::{Cred, Fh, FsError, InodeNo};
 use common::lock::{EXEC_OWNER, LockRange};
-use common::msg::{FsOp, FusedToRaftd};
+use common::msg::{FsOp, FsRep, FusedToRaftd};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long a RELEASE that the kernel has queued may take to arrive.  A FLUSH without one in this
@@ -83,17 +88,74 @@ impl State {
 }
 
 impl Ops {
-    /// Handles a SETLK that unlocks `range`.
-    pub fn unlock(&self, pid: u32, ino: InodeNo, owner: u64, range: LockRange, reply: Reply<()>) {
-        self.end_size_check(pid, ino);
+    /// Handles a SETLK that unlocks `range` through the handle at `at`.
+    pub fn unlock(
+        self: &Arc<Self>,
+        call: Call,
+        at: FilePos,
+        owner: u64,
+        range: LockRange,
+        reply: Reply<()>,
+    ) {
+        let FilePos { ino, fh, .. } = at;
+        self.end_size_check(call.pid, ino);
+        let tracked = self.track(call, CallKind::Repeatable, reply);
         let mut state = lock(&self.state);
         state.unlock_index(ino, owner, range);
-        if !state.locks.owners.has(ino, owner) || state.is_index_lock(ino, range) {
-            drop(state);
+        let is_held = state.locks.owners.has(ino, owner) && !state.is_index_lock(ino, range);
+        // The kind of a lost lock is forgotten.
+        let covers_writes = state.handles.has_lost_lock(fh)
+            || is_held && state.locks.owners.has_write_lock(ino, owner, range);
+        let unlock = is_held.then(|| Unlock::begin(&mut state, ino, owner, range));
+        drop(state);
+        if covers_writes {
+            return self.unlock_after_writes((ino, fh), unlock, tracked);
+        }
+        let reply = move |result| tracked.take().map_or((), |reply| reply(result));
+        self.send_requested_unlock(ino, unlock, Box::new(reply));
+    }
+
+    /// Releases a write lock after the changes that were made under it, including those of mappings,
+    /// and fails the call if one of them is lost.  At the timeout it fails too, but the unlock stays
+    /// queued.  A close needs none of this: the kernel writes the pages back first, and FLUSH reports
+    /// the error.
+    fn unlock_after_writes(
+        self: &Arc<Self>,
+        (ino, fh): (InodeNo, Fh),
+        unlock: Option<Unlock>,
+        tracked: Tracked<Reply<()>>,
+    ) {
+        let finish = self.with_deadline(move |ops, response| {
+            if let Some(reply) = tracked.take() {
+                let lost = lock(&ops.state).handles.take_unlock_error(fh);
+                reply(lost.map_or(response.result.map(drop), Err).map_err(errno));
+            }
+        });
+        let ops = self.clone();
+        let both = Join::new(Box::new(move |result| {
+            let result = result.map(|()| FsRep::Done).or(Err(FsError::Io));
+            finish(
+                &ops,
+                Response::local(Ticket::until(Instant::now()), 0, result),
+            );
+        }));
+        let send = move |ops: &Ops| {
+            // The unlock may be sent right behind the writes, and be answered before them.
+            let written = both.add();
+            ops.after_requested(ino, move |_| written(Ok(())));
+            ops.send_requested_unlock(ino, unlock, both.add());
+        };
+        self.flush_mapping(ino, 0, Box::new(send));
+    }
+
+    /// Sends the unlock that a SETLK has asked for; None if raftd has no such lock.
+    fn send_requested_unlock(&self, ino: InodeNo, unlock: Option<Unlock>, reply: Reply<()>) {
+        let Some(unlock) = unlock else {
             reply(Ok(()));
             return self.note_unlock(ino);
-        }
-        self.unlock_range(state, ino, owner, range, move |ops, response| {
+        };
+        let Unlock { owner, range, .. } = unlock;
+        self.send_unlock(unlock, move |ops, response| {
             let whole = range.start == 0 && range.end >= LockRange::WHOLE.end;
             if whole && response.result.is_ok() {
                 lock(&ops.state).locks.owners.take(ino, owner);
@@ -202,10 +264,16 @@ impl Ops {
     /// to mutations that have timed out.  So if there are any, `then` gets a deadline of its own,
     /// at which it is called with a timeout while the unlock stays queued.
     fn limit_wait_for_late(&self, then: impl OnResponse) -> Box<dyn OnResponse> {
-        let mut state = lock(&self.state);
-        if !state.inflight.has_any_late() {
-            return Box::new(then);
+        if lock(&self.state).inflight.has_any_late() {
+            self.with_deadline(then)
+        } else {
+            Box::new(then)
         }
+    }
+
+    /// Wraps `then` so that it is called with a timeout if no response comes within the mount's.
+    fn with_deadline(&self, then: impl OnResponse) -> Box<dyn OnResponse> {
+        let mut state = lock(&self.state);
         let deadline = self.deadline();
         let id = state.inflight.insert(InflightRequest {
             deadline,

@@ -191,11 +191,11 @@ impl Ops {
             let mut state = lock(&ops.state);
             // Linux accepts these attributes even if the inode was invalidated meanwhile.
             entry.attr_ttl = Ttl::ZERO;
-            state
-                .inodes
-                .get_or_new(ino)
-                .kernel_cache
-                .note_local_change(Instant::now());
+            let inode = state.inodes.get_or_new(ino);
+            inode.kernel_cache.note_local_change(Instant::now());
+            if inode.is_open() {
+                inode.kernel_cache.size_bounds.fix_min();
+            }
             // The pin of the lookup becomes that of the handle.
             let mut opened = state.open_handle(ino, create.flags);
             opened.no_flush = false;

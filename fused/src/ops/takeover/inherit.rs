@@ -18,6 +18,7 @@
 use crate::ops::{Caller, Dentry, Ops, State};
 use crate::state::access::Access;
 use crate::state::handle::Rollback;
+use crate::state::page_versions::UNTRACKED;
 use crate::state::saved::{Fact, Inheritance, SavedFence};
 use crate::util::{boottime, lock};
 use common::fs::{Fh, FsError, InodeNo};
@@ -25,6 +26,7 @@ use common::lock::LockRange;
 use common::log_warnx;
 use common::sys::holder::{self, Holder};
 use nix::errno::Errno;
+use std::collections::BTreeMap;
 use std::io;
 
 /// The saved facts that refer to a handle or an inode, and so must wait until those are restored.
@@ -39,13 +41,16 @@ struct DependentFacts {
     mappers: Vec<(Fh, u32)>,
     fences: Vec<SavedFence>,
     unreported: Vec<(Fh, FsError)>,
+    handle_errors: Vec<(Fh, FsError)>,
+    lost_mappings: Vec<Fh>,
+    page_versions: BTreeMap<InodeNo, u64>,
     rollbacks: Vec<(Fh, u32, Option<u64>)>,
     unapplied: Vec<(InodeNo, Option<Fh>)>,
 }
 
 impl DependentFacts {
     /// Adds these facts to `state`, which must have all inodes and handles.  A write that was
-    /// acknowledged and not applied becomes an error of its handle.
+    /// acknowledged and not applied becomes an error of its file.
     fn restore(mut self, state: &mut State, kernel_caches: bool) {
         for (ino, access, is_old) in self.permissions {
             match state.inodes.get(ino) {
@@ -69,6 +74,23 @@ impl DependentFacts {
         for fence in self.fences {
             state.add_fence(fence);
         }
+        for (fh, error) in self.handle_errors {
+            state.handles.fail_handle(fh, error);
+        }
+        state.handles.spread_inherited_errors();
+        for fh in self.lost_mappings {
+            state.handles.set_lost_mapping(fh);
+            state.handles.fail_handle(fh, FsError::Io);
+        }
+        for ino in state
+            .handles
+            .written_files()
+            .into_iter()
+            .filter(|_| kernel_caches)
+        {
+            let version = self.page_versions.get(&ino).copied().unwrap_or(UNTRACKED);
+            state.inodes.get_or_new(ino).allow_mapping(version);
+        }
         for (fh, error) in self.unreported {
             if let Some(ino) = state.handles.get(fh).map(|handle| handle.ino) {
                 state.handles.fail(ino, Some(fh), error);
@@ -80,6 +102,9 @@ impl DependentFacts {
         }
         for (ino, fh) in &self.unapplied {
             state.handles.fail(*ino, *fh, FsError::Io);
+            if fh.is_none() {
+                state.on_lost_writeback(*ino);
+            }
         }
     }
 }
@@ -131,6 +156,14 @@ impl Ops {
             Fact::OldAccess(ino, access) => later.permissions.push((ino, access, true)),
             Fact::HandleUser { fh, uid } => later.users.push((fh, uid)),
             Fact::Unreported { fh, error } => later.unreported.push((fh, error)),
+            Fact::HandleError { fh, error } => later.handle_errors.push((fh, error)),
+            Fact::FileError { ino, error } => state.handles.fail_file(ino, error),
+            Fact::LostMapping { fh } => later.lost_mappings.push(fh),
+            Fact::PageVersion { ino, version } => {
+                // Of two versions, the older one cannot undo a remote write.
+                let oldest = later.page_versions.entry(ino).or_insert(version);
+                *oldest = version.min(*oldest);
+            }
             Fact::Unapplied { ino, fh } => later.unapplied.push((ino, fh)),
             Fact::LockHandle { ino, owner, fh } => later.lockers.push((ino, owner, fh)),
             Fact::LockRange { ino, owner, range } => later.ranges.push((ino, owner, range)),

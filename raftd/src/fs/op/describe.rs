@@ -21,6 +21,7 @@ use Class::*;
 use common::edit::{Edit, Part};
 use common::fs::InodeNo;
 use common::lock::LockRange;
+use common::mask::ByteMask;
 use common::transaction::Transaction;
 
 /// A transaction with more steps `is_long`.
@@ -72,7 +73,9 @@ impl Op {
                 let to = (*new_parent, &new_name[..]);
                 Mutation(Edit::Rename(from, to, *how == RenameHow::Exchange))
             }
-            Write { ino, at: WriteAt::Offset(at), .. } => inode(ino, Part::Payload(Some(*at))),
+            Write { ino, at: WriteAt::Offset(at) | WriteAt::Masked(at, _), .. } => {
+                inode(ino, Part::Payload(Some(*at)))
+            }
             Write { ino, .. } => inode(ino, Part::Payload(None)),
             Fallocate { ino, what } => inode(ino, Part::Range(what)),
             Setattr { ino, set, .. } => inode(ino, Part::Attrs(set)),
@@ -152,12 +155,24 @@ impl Op {
         }
     }
 
-    /// The size of its encoded operations or paths; 0 for other operations, which are small.
+    /// The selected bytes of the payload, if this is a masked write.
+    pub fn mask(&self) -> Option<&ByteMask> {
+        match self {
+            Op::Write {
+                at: WriteAt::Masked(_, mask),
+                ..
+            } => Some(mask),
+            _ => None,
+        }
+    }
+
+    /// The size of its encoded operations, paths or mask; 0 for other operations, which are small.
     pub fn body_len(&self) -> usize {
         match self.describe() {
             Acknowledged(items) | Grouped(items) => items.len(),
             ByPath(transaction) => transaction.path_bytes(),
-            _ => 0,
+            // The encoding of a word takes up to ten bytes.
+            _ => self.mask().map_or(0, |mask| 10 * mask.words().len()),
         }
     }
 }

@@ -74,11 +74,12 @@ fn is_same(outcome: &Outcome, predicted: &Outcome) -> bool {
 
 impl MutationRequest {
     /// Whether the reply must wait for the commit even under a write delegation: for a synchronous
-    /// write, for truncate and fallocate(2), which can take several log entries, for a file
+    /// write or a writeback, for truncate and fallocate(2), which can take several log entries, for a file
     /// without a name, which can be freed at any time, and for a whiteout, which has no loss path.
     fn needs_commit(&self) -> bool {
         match &self.op {
             Op::Rename { how, .. } => matches!(how, RenameHow::Whiteout { .. }),
+            op if op.mask().is_some() => true,
             op => self.write.sync || op.is_long() || matches!(op.edit(), Edit::CreateUnnamed(_)),
         }
     }

@@ -17,7 +17,7 @@
 use crate::env::clock::Instant;
 use crate::mount::request::run_or_spawn;
 use crate::mount::{Client, FsResult};
-use common::fs::{InodeNo, ReqId};
+use common::fs::{FsError, InodeNo, ReqId};
 use common::msg::{FsOp, FsRep};
 use std::sync::Arc;
 
@@ -49,6 +49,21 @@ impl Client {
                 Err(e) => Err(e),
             };
             client.reply(id, client.applied(), synced.map(|()| FsRep::Done));
+        });
+    }
+
+    /// Serves syncfs(2).  It leaves a loss for fsync(2) to report too, because sync(2) sends the
+    /// same request and ignores the result.
+    pub(in crate::mount) fn serve_syncfs(self: &Arc<Self>, id: ReqId, deadline: Instant) {
+        let client = self.clone();
+        run_or_spawn(async move {
+            let proposer = &client.mounts.proposer;
+            let has_loss = |key| proposer.journal().has_unreported(key);
+            let synced = match proposer.flush(deadline).await {
+                Ok(_) if client.key.is_some_and(has_loss) => Err(FsError::Io),
+                flushed => flushed.map(|_| FsRep::Done),
+            };
+            client.reply(id, client.applied(), synced);
         });
     }
 

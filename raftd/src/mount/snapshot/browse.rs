@@ -251,7 +251,12 @@ impl Client {
             Change::Snapshot {
                 is_dropped: true, ..
             } => self.push(&RaftdToFused::InvalAll { index }),
-            Change::Snapshot { .. } => self.push(&RaftdToFused::InvalInode { ino, data, index }),
+            Change::Snapshot { .. } => self.push(&RaftdToFused::InvalInode {
+                ino,
+                data,
+                version: 0,
+                index,
+            }),
             _ => {}
         }
     }

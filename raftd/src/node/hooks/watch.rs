@@ -165,7 +165,8 @@ mod tests {
     fn write(ino: u64) -> Change {
         let ino = InodeNo(ino);
         let data = Some(0);
-        Change::Inode { ino, data }
+        let version = 1;
+        Change::Inode { ino, data, version }
     }
 
     fn create(parent: u64, name: &str) -> Change {

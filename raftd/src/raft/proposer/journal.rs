@@ -39,8 +39,6 @@ use crate::fs::{Outcome, Reply};
 use common::conf::MOUNTS_MAX;
 use common::fs::{FsError, InodeNo, ReqId, SessionId};
 use common::msg::MountKey;
-use std::io;
-use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -50,7 +48,7 @@ const SLOTS: u64 = 16384;
 const ROW: usize = 8;
 /// The most mounts with an unreported loss, including those that have just been replaced.
 const UNREPORTED: usize = 2 * MOUNTS_MAX;
-const WORDS: usize = (1 + SLOTS as usize) * ROW + UNREPORTED;
+pub const WORDS: usize = (1 + SLOTS as usize) * ROW + UNREPORTED;
 /// The operation was acknowledged, and is not known to be committed.  Its result is a prediction.
 const SPECULATIVE: u64 = 1 << 8;
 
@@ -167,17 +165,10 @@ fn replace(word: &AtomicU64, old: u64, new: u64) -> bool {
 }
 
 impl Journal {
-    /// Maps the shared memory `object`, which the parent keeps across restarts of raftd, as the
-    /// journal.
-    pub fn map(object: OwnedFd) -> io::Result<Journal> {
-        let words = common::sys::shared::map(object, WORDS)?;
-        Ok(Journal::open(words))
-    }
-
     /// Takes over the journal that the previous raftd has left in `words`, and marks the requests
     /// that it never sent as not executed.  A journal of another layout is started afresh; the
     /// results of earlier requests are then unknown.
-    fn open(words: &'static [AtomicU64]) -> Journal {
+    pub fn open(words: &'static [AtomicU64]) -> Journal {
         let journal = Journal(words);
         let magic = journal.get(Header::Magic);
         if magic != MAGIC && magic != 0 {
@@ -298,6 +289,19 @@ impl Journal {
         }
     }
 
+    /// Whether `mount` has made the proposal of `session` with number `seq`.  None if its slot may
+    /// have been overwritten.  A session that has ended counts as another node's.
+    pub fn is_from(self, mount: MountKey, session: SessionId, seq: u64) -> Option<bool> {
+        if self.get(Header::Session) != session.0 {
+            return Some(false);
+        }
+        let is_not_later = |slot: &Slot| (1..=seq).contains(&slot.get(Field::Seq));
+        match self.slots().find(is_not_later) {
+            Some(slot) => Some(slot.get(Field::Seq) == seq && slot.get(Field::Mount) == mount.0),
+            None => (self.get(Header::Used) <= SLOTS).then_some(false),
+        }
+    }
+
     /// Marks the operations that were acknowledged but never committed as lost, so that the next
     /// fsync(2) of their mounts fails.  Returns their number.  Call it once no proposal is pending.
     pub fn fail_speculative(self) -> usize {
@@ -355,7 +359,8 @@ impl Journal {
         }
     }
 
-    fn has_unreported(self, mount: MountKey) -> bool {
+    /// Whether the next fsync(2) of `mount` must fail.
+    pub fn has_unreported(self, mount: MountKey) -> bool {
         let mut keys = self.unreported().map(|word| word.load(Ordering::SeqCst));
         keys.any(|key| key == mount.0)
     }

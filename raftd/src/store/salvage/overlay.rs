@@ -77,7 +77,7 @@ impl Pieces {
     /// A file whose first `len` bytes are in `source`.
     fn of(source: Source, len: u64) -> Pieces {
         let mut pieces = Pieces::default();
-        pieces.replace(0..len, Some(source));
+        pieces.replace(0..len, Some(source), 0);
         pieces
     }
 
@@ -98,8 +98,8 @@ impl Pieces {
         Pieces(pieces.map(shift).collect())
     }
 
-    /// Replaces the bytes `at` by those at the beginning of `source`, or else by zeros.
-    fn replace(&mut self, at: Range<u64>, source: Option<Source>) {
+    /// Replaces the bytes `at` by those of `source` from `offset` on, or else by zeros.
+    fn replace(&mut self, at: Range<u64>, source: Option<Source>, offset: u64) {
         let old: Vec<Piece> = self.overlapping(at.clone()).cloned().collect();
         let mut new = Vec::new();
         for piece in old {
@@ -108,7 +108,6 @@ impl Pieces {
             new.extend(piece.clip(&(at.end..u64::MAX)));
         }
         let source = source.filter(|_| !at.is_empty());
-        let offset = 0;
         new.extend(source.map(|source| Piece { at, source, offset }));
         self.0
             .extend(new.into_iter().map(|piece| (piece.at.end, piece)));
@@ -164,10 +163,18 @@ impl DataOverlay {
         let Some(at) = op.changed_range(len) else {
             return Ok(());
         };
-        let ends = [at.start, at.end].into_iter();
-        let ends = ends.filter(|end| !end.is_multiple_of(BLOCK));
-        self.edges.extend(ends.map(|end| (ino, end / BLOCK)));
-        self.pieces(disk, ino)?.replace(at, source);
+        let in_file = |run: Range<usize>| at.start + run.start as u64..at.start + run.end as u64;
+        let runs = match op.mask() {
+            Some(mask) => mask.runs().map(in_file).collect(),
+            None => vec![at.clone()],
+        };
+        for run in runs {
+            let ends = [run.start, run.end].into_iter();
+            let ends = ends.filter(|end| !end.is_multiple_of(BLOCK));
+            self.edges.extend(ends.map(|end| (ino, end / BLOCK)));
+            let offset = run.start - at.start;
+            self.pieces(disk, ino)?.replace(run, source.clone(), offset);
+        }
         Ok(())
     }
 

@@ -294,6 +294,7 @@ impl Writer {
                     append: false,
                     kill_priv: KillPriv::No,
                     sync: true,
+                    mask: None,
                 };
                 vec![(write, run)]
             })?;

@@ -180,6 +180,7 @@ impl<'a> Upload<'a> {
                     append: false,
                     kill_priv: KillPriv::No,
                     sync: false,
+                    mask: None,
                 };
                 self.write(item, write, data)?;
                 staged.data_version += 1;
