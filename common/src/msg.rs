@@ -598,8 +598,9 @@ pub enum FsRep {
     },
     /// The target of a symbolic link.
     Target(Vec<u8>),
-    /// `len` bulk bytes follow.  A read is short only at the end of the file.
-    Data { len: u32 },
+    /// `len` bulk bytes follow.  A read is short only at the end of the file.  For Read and
+    /// Checksums, `version` is the data version that they show; otherwise it is 0.
+    Data { len: u32, version: u64 },
     /// Answers Write.  For an append, `offset` is where the data went.
     Written { offset: u64, attr: Attr },
     Dirents {
@@ -685,4 +686,4 @@ message!(RaftdToFused, 6, {
     RaftdToFused::Member(..) => "IMSG_MEMBER",
 }, fd: RaftdToFused::Rep { result: Ok(FsRep::Opened { .. }), .. } | RaftdToFused::Backing { .. }
    | RaftdToFused::ReadLease { .. },
-   bulk: RaftdToFused::Rep { result: Ok(FsRep::Data { len }), .. } => *len as usize);
+   bulk: RaftdToFused::Rep { result: Ok(FsRep::Data { len, .. }), .. } => *len as usize);

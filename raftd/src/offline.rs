@@ -86,7 +86,7 @@ fn respond(store: &OfflineStore, op: &FsOp) -> Result<(FsRep, Bytes), FsError> {
     if let FsOp::Backup(BackupOp::ShowSnapshots) = op {
         let bulk = encode(&records(&store.meta.read()).map_err(fs_error)?)?;
         let len = bulk.len() as u32;
-        return Ok((FsRep::Data { len }, bulk.into()));
+        return Ok((FsRep::Data { len, version: 0 }, bulk.into()));
     }
     answer(store, op).map_err(|e| match e {
         ReadError::Failed(e) => e,

@@ -128,6 +128,7 @@ fn a_failed_write_is_reported_once() {
     f.write_all_at(b"new", 0).unwrap();
     assert_eq!(errno(f.sync_all()), Errno::ENOSPC);
     f.sync_all().unwrap();
+    assert_eq!(errno(other.sync_all()), Errno::ENOSPC);
     other.sync_all().unwrap();
 
     m.raftd.set_mode(Mode::Hold);

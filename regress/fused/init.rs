@@ -27,7 +27,7 @@ const SETXATTR_EXT: u32 = 1 << 29;
 /// fuser requests all but EXPLICIT_INVAL_DATA by default.
 #[test]
 fn async_direct_io_and_extended_setxattr_are_declined() {
-    let Some((_fused, device)) = unmounted() else {
+    let Some((_fused, device, _)) = unmounted() else {
         return;
     };
     let wanted = BIG_WRITES | EXPLICIT_INVAL_DATA;

@@ -48,6 +48,7 @@ mod sysctl_lock;
 mod takeover;
 mod vnode;
 mod vnode_locks;
+mod write_errors;
 mod xattr;
 
 use common::conf::{Mount as Conf, MountId};
@@ -210,14 +211,14 @@ pub fn mount(options: Options) -> Option<Mount> {
 }
 
 /// Starts a fused on a simulated device that has not sent INIT yet.
-pub fn unmounted() -> Option<(Fused, Arc<Device>)> {
+pub fn unmounted() -> Option<(Fused, Arc<Device>, Arc<MockRaftd>)> {
     if let Some(missing) = missing(false) {
         println!("SKIPPED: {missing}");
         return None;
     }
     let (device, theirs) = Device::new();
-    let (fused, _) = Fused::start(directory(), theirs, None, Session::None, Options::default());
-    Some((fused, device))
+    let (fused, raftd) = Fused::start(directory(), theirs, None, Session::None, Options::default());
+    Some((fused, device, raftd))
 }
 
 /// Mounts on the simulated OpenBSD kernel.  Returns None if the test must be skipped.

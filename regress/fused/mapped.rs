@@ -18,6 +18,7 @@
 
 use crate::raftd::Mode;
 use crate::{Mount, Options, mount, start, wait_until};
+use common::fs::FsError;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
@@ -178,6 +179,124 @@ report('synced')";
         assert_eq!(m.raftd.contents(&format!("dirty{n}")), b"new");
     }
     holder.end();
+}
+
+/// No lock is involved, and no cause is special.  A second mapping must not bring the old data back.
+#[test]
+fn a_failed_writeback_fails_the_mapping() {
+    let Some(m) = mount(Options::default()) else {
+        return;
+    };
+    let script = "
+def is_readable(page):
+    return libc.write(os.pipe()[1], page, 3) == 3
+for name in sorted(os.listdir()):
+    fd = os.open(name, os.O_RDWR)
+    page = map_file(fd, 3)
+    ctypes.memmove(page, b'new', 3)
+    report('dirty')
+    os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+    limit = time.monotonic() + 20
+    while is_readable(page) and time.monotonic() < limit:
+        time.sleep(0.01)
+    other = os.open(name, os.O_RDWR)
+    report([is_readable(map_file(other, 3)), is_readable(page), libc.fsync(fd), os.pread(other, 3, 0)])
+    libc.munmap(page, 3), libc.close(fd)
+    while not is_readable(map_file(other, 3)) and time.monotonic() < limit:
+        time.sleep(0.01)
+    report(ctypes.string_at(map_file(other, 3), 3))";
+    let causes = [FsError::Quota, FsError::Io, FsError::NoPermission];
+    for n in 0..causes.len() {
+        m.raftd.create(&n.to_string(), b"old");
+    }
+    let Some(mut mapper) = Script::start(&m, script) else {
+        return;
+    };
+    for (n, cause) in causes.into_iter().enumerate() {
+        if n > 0 {
+            mapper.resume();
+        }
+        mapper.expect("dirty");
+        m.raftd.set_mode(Mode::Refuse(cause));
+        mapper.resume();
+        mapper.expect("[False, False, -1, b'old']");
+        mapper.resume();
+        mapper.expect("b'old'");
+    }
+    mapper.end();
+}
+
+/// The kernel writes back one page at a time before it drops them.  A commit for each would make
+/// the unlock of a distant node take minutes.
+#[test]
+fn an_unlock_commits_its_pages_together() {
+    const PAGES: usize = 20;
+    let Some(m) = mount(Options::default()) else {
+        return;
+    };
+    m.raftd.create("f", &vec![b'-'; PAGES << 16]);
+    let script = "
+fd = os.open('f', os.O_RDWR)
+pages = mmap.mmap(fd, 0)
+for stored in (b'a', b'b'):
+    fcntl.lockf(fd, fcntl.LOCK_EX)
+    pages[::1 << 16] = stored * (len(pages) >> 16)
+    report('dirty')
+    try:
+        report(fcntl.lockf(fd, fcntl.LOCK_UN))
+    except OSError:
+        report('failed')";
+    let Some(mut holder) = Script::start(&m, script) else {
+        return;
+    };
+    holder.expect("dirty");
+    m.raftd.set_mode(Mode::Hold);
+    holder.resume();
+    m.raftd.wait_held(PAGES);
+    m.raftd.apply_held();
+    holder.expect("None");
+    let stored = || {
+        m.raftd
+            .contents("f")
+            .iter()
+            .filter(|it| **it == b'a')
+            .count()
+    };
+    assert_eq!(stored(), PAGES);
+
+    holder.resume();
+    holder.expect("dirty");
+    m.raftd.set_mode(Mode::Hold);
+    holder.resume();
+    m.raftd.wait_held(PAGES);
+    m.raftd.refuse_held(FsError::Quota);
+    holder.expect("failed");
+    assert_eq!(stored(), PAGES);
+    holder.end();
+}
+
+#[test]
+fn a_read_lock_keeps_the_cached_pages() {
+    let Some(m) = mount(Options::default()) else {
+        return;
+    };
+    m.raftd.create("f", b"data");
+    let script = "
+fd = os.open('f', os.O_RDWR)
+for _ in range(2):
+    fcntl.lockf(fd, fcntl.LOCK_SH)
+    os.pread(fd, 4, 0)
+    fcntl.lockf(fd, fcntl.LOCK_UN)
+    report('read')";
+    let Some(mut reader) = Script::start(&m, script) else {
+        return;
+    };
+    reader.expect("read");
+    let reads = m.raftd.asked("read");
+    reader.resume();
+    reader.expect("read");
+    assert_eq!((reads, m.raftd.asked("read")), (1, 1));
+    reader.end();
 }
 
 #[test]

@@ -502,9 +502,9 @@ fn a_failed_write_is_reported_to_its_possible_writers() {
     let other = m.open("f", BOTH, 0).unwrap();
     m.raftd.set_mode(Mode::Refuse(FsError::NoSpace));
     assert_eq!(m.pwrite(&f, b"new", 0), Ok(3));
-    // The two opens share a handle, so only the first fsync gets the error.
+    // The two opens share a handle, which keeps the error so that both get it.
     assert_eq!(fails(m.fsync(&other)), Errno::ENOSPC);
-    m.fsync(&f).unwrap();
+    assert_eq!(fails(m.fsync(&f)), Errno::ENOSPC);
     // The error of a write without a valid handle goes to all writers.
     let node = m.node("f").unwrap();
     assert_eq!(m.write_node(node, u64::MAX, b"new", 0), Ok(3));
@@ -699,7 +699,7 @@ fn unmount_with_writes_in_flight() {
 /// OpenBSD 7.8 and 7.9 start with 184 bytes: a null pointer, and the value 19 at offset 20.
 #[test]
 fn a_kernel_that_is_too_old() {
-    let Some((mut fused, device)) = unmounted() else {
+    let Some((mut fused, device, _)) = unmounted() else {
         return;
     };
     let mut request = vec![0; 184];

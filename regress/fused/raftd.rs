@@ -26,6 +26,7 @@ use common::fs::{
 };
 use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
 use common::load::{Order, Query, Report};
+use common::mask::ByteMask;
 use common::msg::{
     CHECKSUMS_AT_OPEN, CacheGrant, Claim, FUSED_FRAME_MAX, FsOp, FsRep, FusedToRaftd, Hang,
     LookedUp, RaftdToFused,
@@ -33,6 +34,7 @@ use common::msg::{
 use common::xattr::XattrMode;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::File;
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -121,6 +123,8 @@ struct State {
     drained: u64,
     /// The owner of each inode's lock.  The mock has only whole-file locks.
     locks: HashMap<InodeNo, u64>,
+    /// The file, the resulting data version and the bytes of each remote write and truncation.
+    remote: Vec<(InodeNo, u64, Range<u64>)>,
     load: Option<Report>,
     dir: PathBuf,
 }
@@ -168,6 +172,8 @@ fn name_of(op: &FsOp) -> &'static str {
         FsOp::Seek { .. } => "seek",
         FsOp::Checksums { .. } => "sums",
         FsOp::LastByte { .. } => "end",
+        FsOp::RemoteBytes { .. } => "remote bytes",
+        FsOp::Syncfs => "syncfs",
         FsOp::Accessed { .. } => "accessed",
         FsOp::Lock { .. } => "lock",
         FsOp::Unlock { .. } => "unlock",
@@ -235,6 +241,7 @@ impl MockRaftd {
             passes_descriptors: true,
             drained: 0,
             locks: HashMap::new(),
+            remote: Vec::new(),
             load: None,
             dir,
         };
@@ -733,8 +740,24 @@ impl MockRaftd {
         let index = state.index;
         let orphan = state.orphan.take().map(|ino| RaftdToFused::Orphan { ino });
         let messages = std::cell::RefCell::new(Vec::from_iter(orphan));
+        let version = match &rep {
+            Ok(FsRep::Attr(attr) | FsRep::Written { attr, .. }) => attr.data_version,
+            _ => 0,
+        };
+        state.remote.extend(match &op {
+            FsOp::Write { ino, offset, .. } => {
+                Some((*ino, version, *offset..offset + data.len() as u64))
+            }
+            FsOp::Setattr { ino, set, .. } => set.size.map(|size| (*ino, version, size..u64::MAX)),
+            _ => None,
+        });
         let inode = |ino: InodeNo, data: Option<u64>| {
-            let inval = RaftdToFused::InvalInode { ino, data, index };
+            let inval = RaftdToFused::InvalInode {
+                ino,
+                data,
+                version,
+                index,
+            };
             messages.borrow_mut().push(inval);
         };
         let entry = |parent: InodeNo, name: &[u8], lost: Option<InodeNo>| {
@@ -816,6 +839,7 @@ impl MockRaftd {
             append: false,
             kill_priv: KillPriv::No,
             sync: false,
+            mask: None,
         };
         self.apply_remote(op, data, quietly);
     }
@@ -1621,8 +1645,36 @@ impl State {
                 *bytes = inode.read(*offset, *size as usize);
                 FsRep::Data {
                     len: bytes.len() as u32,
+                    version: inode.attr.data_version,
                 }
             }
+            FsOp::Write {
+                ino,
+                offset,
+                mask: Some(mask),
+                ..
+            } => {
+                let mut merged = self.get(*ino)?.read(*offset, data.len());
+                mask.copy(data, &mut merged);
+                let attr = self.put_bytes(*ino, *offset, &merged)?;
+                let offset = *offset;
+                FsRep::Written { offset, attr }
+            }
+            FsOp::RemoteBytes {
+                ino,
+                offset,
+                len,
+                since,
+            } => {
+                let mut mask = ByteMask::new(*len as usize);
+                for (of, version, bytes) in &self.remote {
+                    if of == ino && version > since {
+                        mask.set_in_file(*offset, bytes.clone(), true);
+                    }
+                }
+                FsRep::Mask(mask)
+            }
+            FsOp::Syncfs => FsRep::Done,
             FsOp::Write {
                 ino,
                 offset,
@@ -1660,13 +1712,13 @@ impl State {
                 let value = self.get(*ino)?.xattrs.get(name);
                 *bytes = value.ok_or(FsError::NoAttr)?.clone();
                 let len = bytes.len() as u32;
-                FsRep::Data { len }
+                FsRep::Data { len, version: 0 }
             }
             FsOp::Listxattr { ino } => {
                 let names = self.get(*ino)?.xattrs.keys();
                 *bytes = names.flat_map(|name| [name, &b"\0"[..]].concat()).collect();
                 let len = bytes.len() as u32;
-                FsRep::Data { len }
+                FsRep::Data { len, version: 0 }
             }
             FsOp::Setxattr { ino, name, how, .. } => {
                 let xattrs = &mut self.get_mut(*ino)?.xattrs;
@@ -1696,7 +1748,8 @@ impl State {
                 let inode = self.get(*ino)?;
                 *bytes = checksum::encode(inode.attr.size, &inode.sums(*block, u64::from(*count)));
                 let len = bytes.len() as u32;
-                FsRep::Data { len }
+                let version = inode.attr.data_version;
+                FsRep::Data { len, version }
             }
             FsOp::Seek { ino, offset, hole } => {
                 // The mock has no holes.

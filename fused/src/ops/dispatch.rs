@@ -234,8 +234,15 @@ impl Ops {
         if let Edit::Inode(ino, Part::Xattr(_)) = op.edit() {
             lock(&self.state).forget_xattrs(ino);
         }
+        if let Ok(FsRep::Written { attr, .. } | FsRep::Attr(attr)) = &result
+            && let Some(inode) = lock(&self.state).inodes.get(attr.ino)
+        {
+            // The pages have missed it like a remote change.
+            inode.note_remote_version(attr.data_version);
+        }
         if let Some(ino) = op.edit().inode() {
             self.invalidate_inode(ino, op.edit().written_file().map(|_| 0));
+            self.advance_pages(&mut lock(&self.state), ino);
         }
         if let (FsOp::Lock { ino, owner, .. }, Ok(_)) = (op, result) {
             self.on_late_lock(ino, owner);

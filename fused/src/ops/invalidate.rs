@@ -63,7 +63,7 @@ impl Ops {
             Some(from) if !cacheable => self.invalidate_pages(&mut state, ino, from),
             data => self.drop_cached_inode(&mut state, ino, data),
         }
-        self.catch_up_pages(&mut state, ino);
+        self.advance_pages(&mut state, ino);
         if has_attrs && state.names.gates.has_lapsed() && !state.inodes.is_dir(ino) {
             self.hold_gates_for(&mut state, ino);
         }
@@ -161,9 +161,9 @@ impl Ops {
         }
     }
 
-    /// Like `after_inode_notified`, but ends even if `ino` keeps changing, so that its invalidations
-    /// never leave the queue.
-    pub(super) fn after_inode_invalidated(
+    /// Calls `then` once the invalidation of `ino` that is queued now has reached the kernel.  Unlike
+    /// `after_inode_notified`, this does not wait for later ones.
+    pub(super) fn after_queued_invalidation(
         &self,
         ino: InodeNo,
         ticket: Ticket,

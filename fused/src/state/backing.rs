@@ -45,6 +45,8 @@ pub struct Checksums {
     values: Vec<u32>,
     /// The file size at the snapshot.  The backing file may hold uncommitted data beyond it.
     size: u64,
+    /// The data version at the snapshot, or 0 if fused had heard of that version already.
+    pub version: u64,
     /// The inode has changed since, and may now be longer than the backing file.
     is_stale: bool,
 }
@@ -57,6 +59,7 @@ impl Checksums {
             first_block: first,
             values: checksums,
             size,
+            version: 0,
             is_stale: false,
         }
     }
@@ -182,16 +185,18 @@ impl Backing {
         known.insert(window, checksums);
     }
 
-    /// Verifies a read against the cached checksums.  Unless it is valid, they are evicted.
-    pub fn verify(&self, offset: u64, bytes: &[u8], wanted: usize) -> Verdict {
+    /// Verifies a read against the cached checksums, and also returns their `version`.  Unless it
+    /// is valid, they are evicted.
+    pub fn verify(&self, offset: u64, bytes: &[u8], wanted: usize) -> (Verdict, u64) {
         let window = offset / BLOCK / CHECKSUM_WINDOW;
         let mut known = lock(&self.checksums);
         let cached = known.get(&window);
         let verdict = cached.map_or(Verdict::Unknown, |sums| sums.verify(offset, bytes, wanted));
+        let version = cached.map_or(0, |sums| sums.version);
         if verdict != Verdict::Valid {
             known.remove(&window);
         }
-        verdict
+        (verdict, version)
     }
 
     /// Whether checksums are cached for `len` bytes at the block-aligned `offset`.

@@ -51,12 +51,14 @@ const PRUNE_BATCH_MIN: usize = 256;
 const INVALID_UID: u32 = u32::MAX;
 
 /// The state of a file whose pages a mapping may change.
-pub struct Mapping<W> {
+pub struct Mappable<W> {
     pub pages: PageVersions,
     /// The writebacks that the kernel has sent, and that are not answered yet.
     pub writebacks: Pending<W>,
     /// The number of unlocks and seeks that have the kernel write its pages back.
     pub flushes: u32,
+    /// A task waits to advance the base of `pages`.
+    pub is_advancing: bool,
 }
 
 /// The state that an inode needs only while it is open or has pending mutations.
@@ -74,7 +76,7 @@ pub struct Active<W> {
     pub control_writes: u32,
     readahead: Readahead,
     /// Linux: set from the first open that allows a writable mapping.
-    pub mapping: Option<Box<Mapping<W>>>,
+    pub mappable: Option<Box<Mappable<W>>>,
 }
 
 impl<W> Default for Active<W> {
@@ -88,7 +90,7 @@ impl<W> Default for Active<W> {
             pending: Pending::default(),
             control_writes: 0,
             readahead: Readahead::default(),
-            mapping: None,
+            mappable: None,
         }
     }
 }
@@ -342,32 +344,33 @@ impl<W> Inode<W> {
     pub fn note_local_version(&mut self, version: u64) {
         self.version = Some(version);
         self.newest_version = self.newest_version.max(version);
-        if let Some(mapping) = self.mapping() {
-            mapping.pages.note_local_change(version);
+        if let Some(file) = self.mappable() {
+            file.pages.note_local_change(version);
         }
     }
 
     /// Records the data version after a remote change.
     pub fn note_remote_version(&mut self, version: u64) {
-        self.newest_version = version;
-        if let Some(mapping) = self.mapping() {
-            mapping.pages.note_remote_change(version);
+        self.newest_version = self.newest_version.max(version);
+        if let Some(file) = self.mappable() {
+            file.pages.note_remote_change(version);
         }
     }
 
-    pub fn mapping(&mut self) -> Option<&mut Mapping<W>> {
-        self.active.as_mut()?.mapping.as_deref_mut()
+    pub fn mappable(&mut self) -> Option<&mut Mappable<W>> {
+        self.active.as_mut()?.mappable.as_deref_mut()
     }
 
     /// Records that the file may be mapped from now on, and that its pages have this `version`.
     /// Does nothing if it may be mapped already.
-    pub fn allow_mapping(&mut self, version: u64) {
+    pub fn allow_mapping(&mut self, version: Option<u64>) {
         let ino = self.ino;
-        self.activate().mapping.get_or_insert_with(|| {
-            Box::new(Mapping {
+        self.activate().mappable.get_or_insert_with(|| {
+            Box::new(Mappable {
                 pages: PageVersions::new(ino, version),
                 writebacks: Pending::default(),
                 flushes: 0,
+                is_advancing: false,
             })
         });
     }
@@ -519,8 +522,8 @@ impl<W> Inodes<W> {
     }
 
     /// The state of `ino` if it may have a writable mapping.
-    pub fn mapping(&mut self, ino: InodeNo) -> Option<&mut Mapping<W>> {
-        self.get(ino)?.mapping()
+    pub fn mappable(&mut self, ino: InodeNo) -> Option<&mut Mappable<W>> {
+        self.get(ino)?.mappable()
     }
 
     pub fn has_pending(&mut self, ino: InodeNo) -> bool {
@@ -643,6 +646,10 @@ impl<W> Inodes<W> {
     pub fn invalidate_all(&mut self, queues: &Invalidations) {
         for (ino, inode) in &mut self.table {
             inode.version = None;
+            inode.newest_version = 0;
+            if let Some(file) = inode.mappable() {
+                file.pages.doubt();
+            }
             inode.has_xattrs = None;
             inode.kernel_cache.note_remote_change(Some(0));
             inode.kernel_cache.begin_notify(Some(0));

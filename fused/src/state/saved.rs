@@ -42,6 +42,7 @@ use common::log_warnx;
 use common::sys::holder::Holder;
 use serde::{Deserialize, Serialize};
 use std::io;
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
@@ -249,6 +250,10 @@ pub enum Fact<'a> {
         ino: InodeNo,
         version: u64,
     },
+    /// These pages were read at a later version.
+    PageRead(InodeNo, Range<u64>, u64),
+    /// Pages from before this version miss a direct write of these bytes.
+    DirectWrite(InodeNo, Range<u64>, u64),
 }
 
 /// Two facts without effect, because no handle has those numbers.
@@ -366,6 +371,8 @@ impl Fact<'_> {
             | Fact::FileError { .. }
             | Fact::LostMapping { .. }
             | Fact::PageVersion { .. }
+            | Fact::PageRead(..)
+            | Fact::DirectWrite(..)
             | Fact::LostVnode { .. } => postcard::to_slice(&(OPTIONAL, self), buffer),
             _ => postcard::to_slice(self, buffer),
         };

@@ -264,7 +264,12 @@ mod tests {
         fn invalidate(&mut self, index: u64) -> Vec<u64> {
             let ino = INO;
             let data = None;
-            let msg = RaftdToFused::InvalInode { ino, data, index };
+            let msg = RaftdToFused::InvalInode {
+                ino,
+                data,
+                version: 0,
+                index,
+            };
             self.channel.queue_invalidation(Cached::Inode(ino), &msg);
             self.channel.flush();
             self.received()

@@ -18,7 +18,7 @@
 //! then waits for that queue, in a task of its own.  fused gets no checksums of a lagging file, and
 //! distrusts those that it has once it learns of a change, so it never takes old data for new.
 
-use super::read::data;
+use super::read::versioned_data;
 use super::request::run_or_spawn;
 use super::{Client, FsResult, Mounts};
 use crate::env::clock::{Instant, timeout_at};
@@ -43,6 +43,13 @@ pub(super) struct AppliedFile {
     pub number: InodeNo,
     size: u64,
     version: u64,
+}
+
+/// Some bytes of a file, with the size and the data version that it had when they were read.
+struct FilePart {
+    size: u64,
+    version: u64,
+    bytes: Bytes,
 }
 
 /// Why a read has no result.
@@ -81,26 +88,33 @@ impl Mounts {
         }))
     }
 
-    /// Calls `read` with the number and the size of the backing file of `ino`; None if it has none.
+    /// Calls `read` with the backing file of `ino`; None if it has none.
     /// Unless that file is `paused`, fails with `Changing` if it has queued changes or changes
     /// meanwhile.
     fn read_file<T>(
         &self,
         ino: InodeNo,
         paused: Paused,
-        read: impl FnOnce(InodeNo, u64) -> Result<T, NoData>,
+        read: impl FnOnce(AppliedFile) -> Result<T, NoData>,
     ) -> Result<Option<T>, NoData> {
         let Some(file) = self.applied_file(ino)? else {
             return Ok(None);
         };
-        if let Some(size) = paused
-            .filter(|paused| paused.file == file.number)
-            .and_then(|paused| paused.size)
+        if let Some(paused) = paused.filter(|paused| paused.file == file.number)
+            && let Some(size) = paused.size
         {
-            return off_runtime(|| read(file.number, size)).map(Some);
+            let version = paused.version;
+            return off_runtime(|| {
+                read(AppliedFile {
+                    size,
+                    version,
+                    ..file
+                })
+            })
+            .map(Some);
         }
         if !self.store.queues().has_jobs(file.number) {
-            let result = off_runtime(|| read(file.number, file.size));
+            let result = off_runtime(|| read(file));
             if self.applied_file(ino)? == Some(file) {
                 return result.map(Some);
             }
@@ -120,17 +134,22 @@ impl Client {
         match *op {
             FsOp::Read { ino, offset, size } => {
                 let ino = self.to_global_ino(ino)?;
-                let (end, bytes) = self.read(ino, paused, |_| offset, size)?;
+                let FilePart {
+                    size: end,
+                    version,
+                    bytes,
+                } = self.read(ino, paused, |_| offset, size)?;
                 // The kernel fills a short read with zeros, although it may know a larger size by now.
                 if bytes.len() < (size as usize).min(IO_MAX) {
                     self.check_size(ino, |latest| latest <= end.max(offset))?;
                 }
                 self.send_backing(ino);
-                Ok(data(bytes, bulk))
+                Ok(versioned_data(bytes, version, bulk))
             }
             FsOp::LastByte { ino } => {
                 let ino = self.to_global_ino(ino)?;
-                let (size, bytes) = self.read(ino, paused, |size| size.saturating_sub(1), 1)?;
+                let FilePart { size, bytes, .. } =
+                    self.read(ino, paused, |size| size.saturating_sub(1), 1)?;
                 self.check_size(ino, |latest| latest >= size)?;
                 let last = bytes.first().copied().unwrap_or(0);
                 Ok(FsRep::LastByte { size, last })
@@ -142,22 +161,24 @@ impl Client {
                 count,
             } => {
                 let ino = self.to_global_ino(ino)?;
-                let read = |file, size| {
+                let read = |AppliedFile {
+                                number: file,
+                                size,
+                                version,
+                            }| {
                     // The inode has left the file of which fused has a descriptor.
                     if file != wanted {
                         self.note_missing_descriptor(ino);
                         return Err(FsError::Stale.into());
                     }
-                    Ok((
-                        size,
-                        self.checksums(ino, (file, size), block, count.into())?,
-                    ))
+                    let checksums = self.checksums(ino, (file, size), block, count.into())?;
+                    Ok((encode(size, &checksums), version))
                 };
-                let (size, checksums) = self
+                let (encoded, version) = self
                     .mounts
                     .read_file(ino, paused, read)?
                     .ok_or(FsError::Invalid)?;
-                Ok(data(encode(size, &checksums), bulk))
+                Ok(versioned_data(encoded, version, bulk))
             }
             _ => Err(FsError::Unsupported.into()),
         }
@@ -260,15 +281,15 @@ impl Client {
         })
     }
 
-    /// Returns the size of a file, and up to `len` verified bytes from `offset(size)`.  It never
-    /// reads beyond that size, where the backing file may have uncommitted writes.
+    /// Reads up to `len` verified bytes of a file, from `offset(size)`.  It never
+    /// reads beyond its size, where the backing file may have uncommitted writes.
     fn read(
         &self,
         ino: InodeNo,
         paused: Paused,
         offset: impl Fn(u64) -> u64,
         len: u32,
-    ) -> Result<(u64, Bytes), NoData> {
+    ) -> Result<FilePart, NoData> {
         let within = |size: u64| {
             let offset = offset(size).min(size);
             (offset, (size - offset).min(len.into()).min(IO_MAX as u64))
@@ -278,15 +299,20 @@ impl Client {
             Contents::Inline(bytes) => {
                 let (offset, len) = within(inode.size());
                 let part = bytes.get(offset as usize..(offset + len) as usize);
-                return Ok((
-                    inode.size(),
-                    Bytes::copy_from_slice(part.unwrap_or_default()),
-                ));
+                return Ok(FilePart {
+                    size: inode.size(),
+                    version: inode.data_version,
+                    bytes: Bytes::copy_from_slice(part.unwrap_or_default()),
+                });
             }
             Contents::Backing { .. } => {}
             _ => return Err(FsError::Invalid.into()),
         }
-        let read = |file, size| {
+        let read = |AppliedFile {
+                        number: file,
+                        size,
+                        version,
+                    }| {
             let (offset, len) = within(size);
             let read = match len {
                 0 => Ok(Some(Vec::new())),
@@ -296,7 +322,11 @@ impl Client {
             let bytes = read
                 .or(Err(FsError::Io))?
                 .ok_or(NoData::Mismatch { file, offset, len })?;
-            Ok((size, bytes.into()))
+            Ok(FilePart {
+                size,
+                version,
+                bytes: bytes.into(),
+            })
         };
         self.mounts
             .read_file(ino, paused, read)?
@@ -336,7 +366,9 @@ impl Client {
         if !attr.is_file() || !self.reads_directly() {
             return None;
         }
-        let open = |file, size| {
+        let open = |AppliedFile {
+                        number: file, size, ..
+                    }| {
             if size != attr.size {
                 return Err(NoData::Changing(file));
             }

@@ -98,7 +98,7 @@ impl Client {
     pub(super) fn count_load(&self, ino: InodeNo, sent: u32, result: &FsResult, took: Duration) {
         let mut bytes = Traffic::default();
         match result {
-            Ok(FsRep::Data { len }) => bytes.read = u64::from(*len),
+            Ok(FsRep::Data { len, .. }) => bytes.read = u64::from(*len),
             Ok(_) => bytes.written = u64::from(sent),
             Err(_) => {}
         }

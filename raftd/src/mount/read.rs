@@ -39,9 +39,14 @@ pub(super) const SEEK_STEP: usize = 4096;
 
 /// Puts `bytes` into `bulk`, to be sent after the reply, and returns that reply.
 pub(super) fn data(bytes: impl Into<Bytes>, bulk: &mut Bytes) -> FsRep {
+    versioned_data(bytes, 0, bulk)
+}
+
+/// Like `data`, for the contents or the checksums of a file at this data version.
+pub(super) fn versioned_data(bytes: impl Into<Bytes>, version: u64, bulk: &mut Bytes) -> FsRep {
     *bulk = bytes.into();
     let len = bulk.len() as u32;
-    FsRep::Data { len }
+    FsRep::Data { len, version }
 }
 
 /// Looks up `name` in `dir`.  If `dir` has been removed the error is ESTALE, not ENOENT, because

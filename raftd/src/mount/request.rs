@@ -99,7 +99,10 @@ impl Client {
         // An open for writing must wait for recovery.  Otherwise each write would wait on its own,
         // and they would lose their order.
         let writes = matches!(request.op, FsOp::Open { write: true, .. });
-        let dirty = self.conf.dirty && request.op.is_read_only() && (recovered || !writes);
+        // A writeback that is based on a stale state would undo the changes of others.
+        let may_be_stale =
+            request.op.is_read_only() && !matches!(request.op, FsOp::RemoteBytes { .. });
+        let dirty = self.conf.dirty && may_be_stale && (recovered || !writes);
         let committed = self.mounts.dirty.committed;
         if dirty && self.applied() < committed {
             let client = self.clone();
@@ -190,11 +193,11 @@ impl Client {
                 len,
                 since,
             } => {
-                self.reply(
-                    id,
-                    self.applied(),
-                    self.remote_bytes(ino, offset, len, since),
-                );
+                let client = self.clone();
+                run_or_spawn(async move {
+                    let found = client.remote_bytes(ino, offset, len, since, deadline).await;
+                    client.reply(id, client.applied(), found);
+                });
             }
             FsOp::DirPath { ino } => self.serve_dir_path(id, ino),
             FsOp::GetattrLeased { ino } | FsOp::GetattrGate { ino } => {

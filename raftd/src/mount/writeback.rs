@@ -17,6 +17,7 @@
 //! changed since an earlier version.
 
 use super::{Client, FsResult};
+use crate::env::clock::Instant;
 use crate::fs::inode;
 use crate::store::fs_error;
 use common::fs::{FsError, InodeNo};
@@ -27,12 +28,25 @@ use std::ops::Range;
 
 impl Client {
     /// Serves `FsOp::RemoteBytes`.
-    pub(super) fn remote_bytes(&self, ino: InodeNo, offset: u64, len: u32, since: u64) -> FsResult {
+    pub(super) async fn remote_bytes(
+        &self,
+        ino: InodeNo,
+        offset: u64,
+        len: u32,
+        since: u64,
+        deadline: Instant,
+    ) -> FsResult {
         let ino = self.to_global_ino(ino)?;
         let end = offset.checked_add(len.into());
         let end = end.filter(|_| len as usize <= MASKED_MAX);
         let bytes = offset..end.ok_or(FsError::Invalid)?;
-        let attr = inode::getattr(&self.mounts.store.meta().read(), ino).map_err(fs_error)?;
+        let applied = || inode::getattr(&self.mounts.store.meta().read(), ino).map_err(fs_error);
+        // fused's read may have seen predicted changes (`ahead yes`), which the history lacks.
+        let latest = inode::getattr(&self.mounts.view(), ino).map_err(fs_error)?;
+        if !applied().is_ok_and(|attr| attr.data_version >= latest.data_version) {
+            self.mounts.proposer.flush(deadline).await?;
+        }
+        let attr = applied()?;
         let Some(mask) = self.find_remote_bytes(ino, since..attr.data_version, bytes) else {
             let point = self.conf.point.display();
             log_warnx!("mount {point}: inode {ino}: mapping has missed too many remote changes");
@@ -66,8 +80,8 @@ impl Client {
         Some(remote)
     }
 
-    /// Tells a new connection the data version of each open file as of log `index` or later, since
-    /// it may have missed invalidations.
+    /// Tells fused the data version of each open file as of log `index` or later: on a new
+    /// connection, which may have missed invalidations, and after predicted changes are lost.
     pub(super) fn send_data_versions(&self, index: u64) {
         if self.conf.read_only {
             return;

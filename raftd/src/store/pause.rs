@@ -28,6 +28,8 @@ pub struct PausedFile<'a> {
     pub file: InodeNo,
     /// None if nothing uses the file.
     pub size: Option<u64>,
+    /// The data version of its contents.
+    pub version: u64,
     pause: Pause<'a>,
 }
 
@@ -55,10 +57,11 @@ impl Store {
     fn request_pause(&self, file: InodeNo) -> io::Result<PausedFile<'_>> {
         // Apply queues its jobs under this lock.
         let v = self.meta.read();
-        let size = file::size(&v, file).map_err(io::Error::other)?;
+        let inode = file::get(&v, file).map_err(io::Error::other)?;
         Ok(PausedFile {
             file,
-            size,
+            size: inode.as_ref().map(|inode| inode.size()),
+            version: inode.map_or(0, |inode| inode.data_version),
             pause: self.queues.pause(file),
         })
     }

@@ -13,7 +13,7 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 """linux.py: what containers and installers use on Linux: O_TMPFILE, birth times, the ioctls of
-lsattr(1), idmapped mounts, whiteouts, overlayfs.  Each where the kernel's FUSE has it."""
+lsattr(1), idmapped mounts, whiteouts, overlayfs, RWF_NOAPPEND.  Each where the kernel's FUSE has it."""
 
 # setup: [ "$(uname -s)" = Linux ] || skip "needs Linux"
 # cluster_up 2
@@ -92,6 +92,29 @@ def tmpfiles():
     write(fd, data)
     os.close(fd)
     eventually(lambda: inodes_used() == used)
+
+def positioned_writes():
+    """RWF_NOAPPEND, with which musl implements pwrite(3), on a descriptor with O_APPEND."""
+    no_append = 0x20
+    fd = os.open(f"{A}/log", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+    os.write(fd, b"head body")
+    os.pwritev(fd, [b"H"], 0, no_append)
+    os.pwritev(fd, [b"!"], 10, no_append)
+    os.fsync(fd)
+    same(get(f"{B}/log"), b"Head body\0!")
+    # The kernel's size is outdated at each of these appends.
+    put(f"{B}/log", b" remote", os.O_APPEND)
+    os.write(fd, b" local")
+    os.pwritev(fd, [b"B"], 5, no_append)
+    os.fsync(fd)
+    same(get(f"{B}/log"), b"Head Body\0! remote local")
+    os.truncate(f"{B}/log", 2)
+    os.write(fd, b"1")
+    eventually(lambda: os.fstat(fd).st_size == 3, "the truncation")
+    put(f"{B}/log", b"2", os.O_APPEND)
+    os.write(fd, b"3")
+    os.close(fd)
+    same(get(f"{B}/log"), b"He123")
 
 def birth(path):
     buf = ctypes.create_string_buffer(256)
@@ -206,7 +229,8 @@ def in_namespace(test):
     processes(1, run)
 
 for test, since in [(tmpfiles, (6, 1)), (birth_times, (6, 6)), (attributes, (5, 13)),
-                    (idmapped, (6, 12)), (whiteouts, (5, 8)), (overlay, (5, 7))]:
+                    (idmapped, (6, 12)), (whiteouts, (5, 8)), (overlay, (5, 7)),
+                    (positioned_writes, (6, 9))]:
     if KERNEL >= since:
         in_namespace(test)
     else:

@@ -237,7 +237,6 @@ impl Ops {
             }
         };
         state.note_setattr(&attr, response.index);
-        self.catch_up_pages(&mut state, ino);
         let out = state.prepare_mutation_attr(attr, response.index);
         state.inodes.drop_if_unused(ino);
         drop(state);

@@ -62,7 +62,7 @@ pub(super) struct Data {
     control_bytes: u64,
     /// The last append that was corked (write.rs).  It may have been sent since.
     last_corked: Option<ReqId>,
-    /// The number of unanswered writebacks, and the key of the last one in `Mapping::writebacks`.
+    /// The number of unanswered writebacks, and the key of the last one in `Mappable::writebacks`.
     writebacks: usize,
     last_writeback: ReqId,
     appends: Appends,

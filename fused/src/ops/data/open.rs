@@ -82,7 +82,7 @@ impl State {
         handle.can_map = flags & libc::O_ACCMODE == libc::O_RDWR;
         if handle.can_map && self.cache_mode == CacheMode::Kernel {
             // The open drops all older pages before it returns.
-            inode.allow_mapping(inode.newest_version);
+            inode.allow_mapping(Some(inode.newest_version));
         }
         let fh = self.handles.open(handle);
         OpenOut {

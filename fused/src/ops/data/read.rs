@@ -45,6 +45,8 @@ pub struct BackingRead {
     pub backing: Arc<Backing>,
     /// The kernel keeps the reply in the mount's page cache.
     pub buffered: bool,
+    /// Set if a mapping may change those pages: the data version that they have at least.
+    pub page_version: Option<u64>,
     /// The inode had pending mutations when the read began.
     pub had_pending: bool,
     /// This is the second attempt, after a short read.
@@ -201,14 +203,8 @@ impl Ops {
     ) {
         let FilePos { ino, offset, .. } = at;
         let mut state = lock(&self.state);
-        if buffered {
-            self.catch_up_pages(&mut state, ino);
-            if let Some(mapping) = state.inodes.mapping(ino) {
-                mapping
-                    .pages
-                    .note_read(offset..offset.saturating_add(size.into()));
-            }
-        }
+        let known = state.inodes.mappable(ino).map(|it| it.pages.known());
+        let page_version = known.filter(|_| buffered);
         let data = state.data.open_cache.data(ino);
         if let Some(data) = data.filter(|_| !state.inodes.has_pending(ino)) {
             drop(state);
@@ -242,23 +238,32 @@ impl Ops {
                 fill,
                 backing,
                 buffered,
+                page_version,
                 had_pending,
                 is_retry: false,
                 checksums: None,
                 reply,
             });
         }
-        self.read_via_raftd(cred, ino, offset, size, fill, reply);
+        self.read_via_raftd(
+            cred,
+            (ino, offset),
+            size,
+            fill,
+            page_version.is_some(),
+            reply,
+        );
     }
 
     /// Asks raftd for `want` bytes.  With `fill` it asks for more, and stores them for readahead.
+    /// `may_be_mapped` says that they go into pages that a mapping may change.
     fn read_via_raftd(
         &self,
         cred: Cred,
-        ino: InodeNo,
-        offset: u64,
+        (ino, offset): (InodeNo, u64),
         want: u32,
         fill: Option<FillId>,
+        may_be_mapped: bool,
         reply: DataReply,
     ) {
         let size = if fill.is_some() { READAHEAD_SIZE } else { want };
@@ -272,7 +277,12 @@ impl Ops {
                 ops.finish_readahead(ino, fill_id, offset, data.map(|d| (d, response.index)));
             }
             match response.result {
-                Ok(FsRep::Data { .. }) => reply(Ok(prefix(response.data, want))),
+                Ok(FsRep::Data { version, .. }) => {
+                    if may_be_mapped {
+                        ops.note_page_read(ino, offset, want, version);
+                    }
+                    reply(Ok(prefix(response.data, want)));
+                }
                 Ok(_) => unexpected_response(),
                 Err(e) => reply(Err(errno(e))),
             }
@@ -314,11 +324,11 @@ impl Ops {
             }
         };
         let mut data = buf.get(..n).unwrap_or(&[]);
-        let verdict = match &read.checksums {
+        let (verdict, version) = match &read.checksums {
             Some(checksums) => {
                 // Checksums fetched for this read come with a size that is newer than the READ.
                 data = checksums.clamp(begin, data);
-                checksums.verify(begin, data, buf.len())
+                (checksums.verify(begin, data, buf.len()), checksums.version)
             }
             None => read.backing.verify(begin, data, buf.len()),
         };
@@ -340,6 +350,9 @@ impl Ops {
         if let Some(fill_id) = read.fill {
             // There is no index.  If the inode has changed, its invalidation will discard the data.
             self.finish_readahead(read.ino, fill_id, read.offset, Some((data, u64::MAX)));
+        }
+        if let Some(known) = read.page_version {
+            self.note_page_read(read.ino, read.offset, read.size, version.max(known));
         }
         let wanted = prefix(data, read.size);
         if wanted.len() == read.size as usize {
@@ -366,9 +379,9 @@ impl Ops {
     /// Passes a read that could not be verified to raftd, which can repair corrupt blocks.
     fn fall_back_to_raftd(&self, read: BackingRead) {
         let cred = read.cred;
-        let ino = read.ino;
-        let offset = read.offset;
-        self.read_via_raftd(cred, ino, offset, read.size, read.fill, read.reply);
+        let at = (read.ino, read.offset);
+        let may_be_mapped = read.page_version.is_some();
+        self.read_via_raftd(cred, at, read.size, read.fill, may_be_mapped, read.reply);
     }
 
     /// Fetches and caches the checksums around `read`, and queues it again; or else asks raftd.
@@ -385,10 +398,11 @@ impl Ops {
             count: count as u32,
         };
         self.request(read.cred, op, move |ops, response| {
-            if response.result.is_err() {
+            let Ok(FsRep::Data { version, .. }) = response.result else {
                 return ops.fall_back_to_raftd(read);
-            }
-            let sums = Checksums::new(block, count, decode(response.data));
+            };
+            let mut sums = Checksums::new(block, count, decode(response.data));
+            sums.version = version;
             read.backing.cache_checksums(window, sums.clone(), changes);
             read.checksums = Some(sums);
             ops.queue_read(read);

@@ -94,7 +94,6 @@ impl Ops {
         if let Some(cache) = cache.filter(|_| !self.invalidations.is_queued(ino)) {
             cache.note_notified(now);
         }
-        self.catch_up_pages(&mut state, ino);
     }
 
     /// Invalidates the pages of `ino` from offset `from`, or postpones that during a size check.

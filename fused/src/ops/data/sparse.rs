@@ -19,7 +19,7 @@
 
 use crate::ops::errno::errno;
 use crate::ops::request::{attr_of, unexpected_response};
-use crate::ops::{Caller, Completion, FilePos, Ops, Reply, Response, Wake};
+use crate::ops::{Caller, Completion, FilePos, Ops, Reply, Response, Ticket, Wake};
 use crate::state::Outdated;
 use crate::util::lock;
 use common::fs::{
@@ -156,7 +156,6 @@ impl Ops {
         let suid_cleared = inode.record_write(&attr, response.index, end);
         state.inodes.drop_if_unused(ino);
         state.note_local_inode_change(ino, Some(&attr), response.index);
-        self.catch_up_pages(&mut state, ino);
         drop(state);
         ready.into_iter().for_each(|wake| wake(self));
         if suid_cleared {
@@ -169,15 +168,18 @@ impl Ops {
     /// applied.
     pub fn lseek(&self, cred: Cred, ino: InodeNo, offset: u64, hole: bool, reply: Reply<u64>) {
         let op = FsOp::Seek { ino, offset, hole };
-        let seek: Wake = Box::new(move |ops| {
-            ops.request(cred, op, move |_, response| match response.result {
+        let seek = move |ops: &Ops, stored: Result<(), Errno>| match stored {
+            Ok(()) => ops.request(cred, op, move |_, response| match response.result {
                 Ok(FsRep::Offset(at)) => reply(Ok(at)),
                 Ok(_) => unexpected_response(),
                 Err(e) => reply(Err(errno(e))),
-            });
-        });
-        let wait = move |ops: &Ops| ops.after_pending(ino, Some(offset..u64::MAX), seek);
-        self.flush_mapping(ino, offset, Box::new(wait));
+            }),
+            Err(e) => reply(Err(e)),
+        };
+        let id = self.defer_reply(&mut lock(&self.state), Ticket::until(self.deadline()), seek);
+        let resume: Wake = Box::new(move |ops| ops.resume_reply(id));
+        let wait = move |ops: &Ops| ops.after_pending(ino, Some(offset..u64::MAX), resume);
+        self.store_mapped_changes(ino, offset, Box::new(wait));
     }
 }
 

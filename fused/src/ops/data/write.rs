@@ -80,6 +80,8 @@ pub struct PendingWrite {
     append: bool,
     is_ambiguous: bool,
     direct: bool,
+    /// It is `direct`, or has O_DIRECT.
+    bypasses_pages: bool,
     is_masked: bool,
     pub(in crate::ops) sync: bool,
     /// It was sent on the control channel.
@@ -138,7 +140,7 @@ impl State {
         if write.mapped {
             let is_flushed = self
                 .inodes
-                .mapping(write.at.ino)
+                .mappable(write.at.ino)
                 .is_some_and(|it| it.flushes > 0);
             return self.strict || !is_flushed || write.mask.is_none();
         }
@@ -332,6 +334,7 @@ impl Ops {
             unexpected_response();
         };
         let direct = !write.mapped && state.handles.get(fh).is_some_and(|h| h.direct);
+        let bypasses_pages = direct || !write.mapped && write.flags & O_DIRECT != 0;
         let has_late_write = state.inflight.has_late(ino);
         let active = state.inodes.activate(ino);
         let follows_control_write = active.control_writes > 0;
@@ -364,6 +367,7 @@ impl Ops {
             append,
             is_ambiguous: write.is_ambiguous,
             direct,
+            bypasses_pages,
             is_masked: write.mask.is_some(),
             sync,
             on_control,
@@ -380,10 +384,9 @@ impl Ops {
             offset..end
         };
         let inode = state.inodes.get_or_new(ino);
-        let bypasses_pages = direct || !write.mapped && write.flags & O_DIRECT != 0;
-        if let Some(mapping) = inode.mapping().filter(|_| bypasses_pages) {
+        if let Some(file) = inode.mappable().filter(|_| bypasses_pages) {
             let bytes = offset..if append { u64::MAX } else { end };
-            mapping.pages.begin_direct_write(id, bytes);
+            file.pages.begin_direct_write(id, bytes);
         }
         inode.begin_mutation(id, range, Outdated::AttrsAndData);
         if !direct {
@@ -478,14 +481,14 @@ impl Ops {
         if write.on_control {
             state.data.control_bytes -= control_cost(write.len);
         }
-        if let Some(mapping) = state.inodes.mapping(ino) {
-            let written = match &response.result {
+        if let Some(file) = state.inodes.mappable(ino).filter(|_| write.bypasses_pages) {
+            let landed = match &response.result {
                 Ok(FsRep::Written { offset, attr }) => {
                     Some((*offset..offset + u64::from(write.len), attr.data_version))
                 }
                 _ => None,
             };
-            mapping.pages.end_write(response.ticket.id, written);
+            file.pages.end_direct_write(response.ticket.id, landed);
         }
         let may_be_index = write.fh.is_none() && !write.is_masked;
         match response.result {
@@ -495,7 +498,7 @@ impl Ops {
                 ready.into_iter().for_each(|wake| wake(self));
                 return write.reply.map_or((), |reply| reply(Ok(write.len)));
             }
-            Err(_) if write.fh.is_none() => state.on_lost_writeback(ino),
+            Err(_) if write.fh.is_none() && write.reply.is_none() => state.on_lost_writeback(ino),
             _ => {}
         }
         let (offset, attr) = match response.result {
@@ -511,14 +514,14 @@ impl Ops {
         let suid_cleared = inode.record_write(&attr, response.index, end);
         // A direct write bypasses the pages that other handles have cached, which are now stale.
         let from = offset.min(write.offset);
-        let has_pages = write.direct && inode.kernel_cache.has_pages(from);
+        let has_pages = write.bypasses_pages && inode.kernel_cache.has_pages(from);
         state.inodes.drop_if_unused(ino);
         state.note_local_inode_change(ino, Some(&attr), response.index);
         let stale_pages = has_pages || (write.append && offset != write.offset);
         if stale_pages {
             self.drop_cached_inode(&mut state, ino, Some(from));
         }
-        self.catch_up_pages(&mut state, ino);
+        self.advance_pages(&mut state, ino);
         drop(state);
         ready.into_iter().for_each(|wake| wake(self));
         if suid_cleared {

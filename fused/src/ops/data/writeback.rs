@@ -29,7 +29,7 @@
 //! So if a mapping and another mount change the same byte without a lock, the other mount wins.
 //!
 //! fused sees neither mmap(2) nor a store.  It can make the kernel write dirty pages back only by
-//! having it drop all of them, which `flush_mapping` does for any file that could be mapped.
+//! having it drop all of them, which `store_mapped_changes` does for any file that could be mapped.
 //!
 //! The kernel forgets a page whose writeback has failed, and would then read older data into the
 //! mapping.  So any such failure makes the file's open handles fail (locks/loss.rs).
@@ -46,7 +46,11 @@ use common::msg::{FsOp, FsRep};
 use nix::errno::Errno;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+/// The time for a device reader to get a writeback that the kernel has queued.  Before Linux 6.16,
+/// that has a copy of the page, and so can follow the invalidation that drops the page.
+const WRITEBACK_DELAY_MAX: Duration = Duration::from_millis(100);
 
 /// The byte ranges into which a writeback is divided, each with the version of its pages.
 type Parts = Vec<(Range<u64>, u64)>;
@@ -82,10 +86,10 @@ impl Ops {
         state.data.last_writeback.0 += 1;
         let id = state.data.last_writeback;
         let mut parts = Parts::new();
-        if let Some(mapping) = state.inodes.mapping(ino) {
-            mapping.writebacks.begin(id, range.clone());
+        if let Some(file) = state.inodes.mappable(ino) {
+            file.writebacks.begin(id, range.clone());
             if !is_index {
-                parts = mapping.pages.split(range);
+                parts = file.pages.split(range);
             }
         }
         let ops = self.clone();
@@ -95,7 +99,7 @@ impl Ops {
             }
             let mut state = lock(&ops.state);
             state.data.writebacks -= 1;
-            let ready = state.inodes.mapping(ino).map(|it| it.writebacks.end(id));
+            let ready = state.inodes.mappable(ino).map(|it| it.writebacks.end(id));
             drop(state);
             reply(result);
             ready.into_iter().flatten().for_each(|wake| wake(&ops));
@@ -198,8 +202,8 @@ impl Ops {
     fn store_changed_bytes(&self, merge: Merge, mut stored: Vec<u8>, mut changed: ByteMask) {
         let at = merge.write.at;
         let mut state = lock(&self.state);
-        if let Some(mapping) = state.inodes.mapping(at.ino) {
-            for range in mapping.pages.direct_writes_since(merge.version) {
+        if let Some(file) = state.inodes.mappable(at.ino) {
+            for range in file.pages.direct_writes_since(merge.version) {
                 changed.set_in_file(at.offset, range, false);
             }
         }
@@ -219,31 +223,62 @@ impl Ops {
         self.admit_write(lock(&self.state), merge.cred, write, merge.deadline, reply);
     }
 
-    /// Records that the pages of `ino` have seen all known changes, unless some of those may have
-    /// yet to be invalidated.  Without a connection to raftd, fused may have missed any number.
-    pub(in crate::ops) fn catch_up_pages(&self, state: &mut State, ino: InodeNo) {
-        let Some(inode) = state.inodes.get(ino) else {
-            return;
-        };
-        let is_delayed = inode.kernel_cache.has_stale_pages() || state.takeover.is_outage();
-        if let Some(mapping) = inode.mapping()
-            && !is_delayed
-            && !self.invalidations.is_queued(ino)
-        {
-            mapping.pages.catch_up();
+    /// Starts to advance the version of the pages of `ino`, if a change has outdated some of them.
+    /// Call it after queuing their invalidation.
+    pub(in crate::ops) fn advance_pages(&self, state: &mut State, ino: InodeNo) {
+        let file = state.inodes.mappable(ino).filter(|it| it.pages.is_behind());
+        if file.is_some_and(|it| !std::mem::replace(&mut it.is_advancing, true)) {
+            self.advance_pages_later(state, ino, None);
+        }
+    }
+
+    /// After a pause, records that the pages from before version `dropped` are gone.  While the file
+    /// has later changes, then waits for their invalidations, and repeats that.
+    fn advance_pages_later(&self, state: &mut State, ino: InodeNo, dropped: Option<u64>) {
+        let pause = Ticket::until(Instant::now() + WRITEBACK_DELAY_MAX);
+        self.defer_reply(state, pause, move |ops, _| {
+            let mut state = lock(&ops.state);
+            // Without a connection to raftd, fused may have missed any number of changes.
+            let is_delayed = state.takeover.is_outage()
+                || state
+                    .inodes
+                    .kernel_cache(ino)
+                    .is_some_and(|it| it.has_stale_pages());
+            let Some(file) = state.inodes.mappable(ino) else {
+                return;
+            };
+            dropped.inspect(|version| file.pages.advance(*version));
+            file.is_advancing = file.pages.is_behind();
+            if !file.is_advancing {
+                return;
+            }
+            let next = (!is_delayed).then_some(file.pages.known());
+            drop(state);
+            ops.after_queued_invalidation(ino, Ticket::until(ops.deadline()), move |ops, done| {
+                ops.advance_pages_later(&mut lock(&ops.state), ino, done.ok().and(next));
+            });
+        });
+    }
+
+    /// Records that the kernel's page cache gets `len` bytes of `ino` at `offset`, which show at
+    /// least this data version.
+    pub(super) fn note_page_read(&self, ino: InodeNo, offset: u64, len: u32, version: u64) {
+        if let Some(file) = lock(&self.state).inodes.mappable(ino) {
+            file.pages
+                .note_read(offset..offset.saturating_add(len.into()), version);
         }
     }
 
     /// Has the kernel write back what mappings have changed in `ino` from offset `from` on.  Calls
     /// `then` once those changes are pending mutations, or have completed.
-    pub(in crate::ops) fn flush_mapping(&self, ino: InodeNo, from: u64, then: Wake) {
+    pub(in crate::ops) fn store_mapped_changes(&self, ino: InodeNo, from: u64, then: Wake) {
         let mut state = lock(&self.state);
         let is_index = state.is_sqlite_index(ino);
-        let Some(mapping) = state.inodes.mapping(ino).filter(|_| !is_index) else {
+        let Some(file) = state.inodes.mappable(ino).filter(|_| !is_index) else {
             drop(state);
             return then(self);
         };
-        mapping.flushes += 1;
+        file.flushes += 1;
         if state
             .inodes
             .kernel_cache(ino)
@@ -252,28 +287,31 @@ impl Ops {
             self.drop_cached_inode(&mut state, ino, Some(from));
         }
         drop(state);
-        self.finish_flush_mapping(ino, then);
+        self.await_mapped_changes(ino, then);
     }
 
-    /// Waits for the invalidation of `flush_mapping`, however long that takes.  Before Linux 6.16,
-    /// it can end before a writeback that the kernel had begun by itself.
-    fn finish_flush_mapping(&self, ino: InodeNo, then: Wake) {
-        self.after_inode_invalidated(ino, Ticket::until(self.deadline()), move |ops, done| {
+    /// Waits for the invalidation of `store_mapped_changes`, however long that takes.
+    fn await_mapped_changes(&self, ino: InodeNo, then: Wake) {
+        self.after_queued_invalidation(ino, Ticket::until(self.deadline()), move |ops, done| {
             if done.is_err() {
-                return ops.finish_flush_mapping(ino, then);
+                return ops.await_mapped_changes(ino, then);
             }
-            let mut state = lock(&ops.state);
-            let waits = match state.inodes.mapping(ino) {
-                Some(mapping) => {
-                    mapping.flushes = mapping.flushes.saturating_sub(1);
-                    mapping.writebacks.wait(None, then)
-                }
-                None => Err(then),
-            };
-            drop(state);
-            if let Err(then) = waits {
-                then(ops);
+            if let Some(file) = lock(&ops.state).inodes.mappable(ino) {
+                file.flushes = file.flushes.saturating_sub(1);
             }
+            ops.after_writebacks(ino, then);
         });
+    }
+
+    /// Calls `then` once the writebacks of `ino` that fused has read are answered.  Before Linux
+    /// 6.16, neither an invalidation nor munmap(2) waits for those that the kernel has begun.
+    pub(in crate::ops) fn after_writebacks(&self, ino: InodeNo, then: Wake) {
+        let waits = match lock(&self.state).inodes.mappable(ino) {
+            Some(file) => file.writebacks.wait(None, then),
+            None => Err(then),
+        };
+        if let Err(then) = waits {
+            then(self);
+        }
     }
 }

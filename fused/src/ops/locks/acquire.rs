@@ -183,17 +183,19 @@ impl Ops {
     fn downgrade(&self, call: LockCall) {
         let LockIn { ino, fh, .. } = call.lock_in;
         let send = move |ops: &Ops, stored: Result<(), Errno>| {
+            // After a signal, the program still relies on its write lock, and hears of no error.
+            if call.reply.is_abandoned() {
+                return ops.end_lock(call, Err(Errno::EINTR));
+            }
             let lost = lock(&ops.state).handles.take_unlock_error(fh);
             match lost.map_or(stored, |e| Err(errno(e))) {
-                // After a signal, the program still relies on its write lock.
-                Ok(()) if call.reply.is_abandoned() => ops.end_lock(call, Err(Errno::EINTR)),
                 Ok(()) => ops.send_lock(call),
                 Err(e) => ops.end_lock(call, Err(e)),
             }
         };
         let id = self.defer_reply(&mut lock(&self.state), Ticket::until(self.deadline()), send);
         let wait = move |ops: &Ops| ops.after_writes(ino, move |ops| ops.resume_reply(id));
-        self.flush_mapping(ino, 0, Box::new(wait));
+        self.store_mapped_changes(ino, 0, Box::new(wait));
     }
 
     /// Sends the lock request to raftd.  A blocking one has no timeout, and is recorded so that a

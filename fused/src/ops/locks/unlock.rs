@@ -102,10 +102,14 @@ impl Ops {
         let tracked = self.track(call, CallKind::Repeatable, reply);
         let mut state = lock(&self.state);
         state.unlock_index(ino, owner, range);
-        let is_held = state.locks.owners.has(ino, owner) && !state.is_index_lock(ino, range);
-        // The kind of a lost lock is forgotten.
-        let covers_writes = state.handles.has_lost_lock(fh)
-            || is_held && state.locks.owners.has_write_lock(ino, owner, range);
+        let is_index_lock = state.is_index_lock(ino, range);
+        let owners = &state.locks.owners;
+        let is_held = owners.has(ino, owner) && !is_index_lock;
+        // A range that is not locked may have had a write lock that is lost, or whose release a
+        // signal has ended, so that this call is its repetition.
+        let is_read_lock =
+            owners.holds(ino, owner, range) && !owners.has_write_lock(ino, owner, range);
+        let covers_writes = !is_index_lock && !is_read_lock;
         let unlock = is_held.then(|| Unlock::begin(&mut state, ino, owner, range));
         drop(state);
         if covers_writes {
@@ -145,7 +149,7 @@ impl Ops {
             ops.after_requested(ino, move |_| written(Ok(())));
             ops.send_requested_unlock(ino, unlock, both.add());
         };
-        self.flush_mapping(ino, 0, Box::new(send));
+        self.store_mapped_changes(ino, 0, Box::new(send));
     }
 
     /// Sends the unlock that a SETLK has asked for; None if raftd has no such lock.
@@ -210,7 +214,7 @@ impl Ops {
         drop(state);
         for mut unlock in unlocks {
             unlock.awaited = false;
-            self.send_unlock(unlock, |_, _| ());
+            self.after_writebacks(ino, Box::new(|ops| ops.send_unlock(unlock, |_, _| ())));
         }
         self.resume_replies(waiters.unwrap_or_default());
     }

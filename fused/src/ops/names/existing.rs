@@ -193,6 +193,7 @@ impl Ops {
             entry.attr_ttl = Ttl::ZERO;
             let inode = state.inodes.get_or_new(ino);
             inode.kernel_cache.note_local_change(Instant::now());
+            inode.kernel_cache.size_bounds.include(entry.attr.size);
             if inode.is_open() {
                 inode.kernel_cache.size_bounds.fix_min();
             }

@@ -234,6 +234,9 @@ impl Ops {
             return self.reply_error(lookup, e);
         };
         state.inodes.note_lookup(attr.ino);
+        if let Some(cache) = state.inodes.kernel_cache(attr.ino) {
+            cache.size_bounds.include(attr.size);
+        }
         let walk = state.names.walks.note_lookup(lookup.caller.pid, false);
         walk.found = Some(attr.ino);
         walk.error = Some(e);

@@ -147,6 +147,7 @@ impl Ops {
     /// ends by age, so that a descriptor with O_PATH does not keep its space.
     pub fn on_orphan(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
+        state.handles.forget_file_error(ino);
         if state.cache_mode == CacheMode::Fused || !state.inodes.is_known(ino) {
             drop(state);
             self.send_oneway(FsOp::Release { ino });

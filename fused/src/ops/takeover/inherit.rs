@@ -18,7 +18,6 @@
 use crate::ops::{Caller, Dentry, Ops, State};
 use crate::state::access::Access;
 use crate::state::handle::Rollback;
-use crate::state::page_versions::UNTRACKED;
 use crate::state::saved::{Fact, Inheritance, SavedFence};
 use crate::util::{boottime, lock};
 use common::fs::{Fh, FsError, InodeNo};
@@ -28,6 +27,7 @@ use common::sys::holder::{self, Holder};
 use nix::errno::Errno;
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 
 /// The saved facts that refer to a handle or an inode, and so must wait until those are restored.
 #[derive(Default)]
@@ -44,6 +44,8 @@ struct DependentFacts {
     handle_errors: Vec<(Fh, FsError)>,
     lost_mappings: Vec<Fh>,
     page_versions: BTreeMap<InodeNo, u64>,
+    page_reads: Vec<(InodeNo, Range<u64>, u64)>,
+    direct_writes: Vec<(InodeNo, Range<u64>, u64)>,
     rollbacks: Vec<(Fh, u32, Option<u64>)>,
     unapplied: Vec<(InodeNo, Option<Fh>)>,
 }
@@ -88,8 +90,18 @@ impl DependentFacts {
             .into_iter()
             .filter(|_| kernel_caches)
         {
-            let version = self.page_versions.get(&ino).copied().unwrap_or(UNTRACKED);
+            let version = self.page_versions.get(&ino).copied();
             state.inodes.get_or_new(ino).allow_mapping(version);
+        }
+        for (ino, range, version) in self.page_reads {
+            if let Some(file) = state.inodes.mappable(ino) {
+                file.pages.note_read(range, version);
+            }
+        }
+        for (ino, range, version) in self.direct_writes {
+            if let Some(file) = state.inodes.mappable(ino) {
+                file.pages.restore_direct_write(range, version);
+            }
         }
         for (fh, error) in self.unreported {
             if let Some(ino) = state.handles.get(fh).map(|handle| handle.ino) {
@@ -163,6 +175,10 @@ impl Ops {
                 // Of two versions, the older one cannot undo a remote write.
                 let oldest = later.page_versions.entry(ino).or_insert(version);
                 *oldest = version.min(*oldest);
+            }
+            Fact::PageRead(ino, range, version) => later.page_reads.push((ino, range, version)),
+            Fact::DirectWrite(ino, range, version) => {
+                later.direct_writes.push((ino, range, version))
             }
             Fact::Unapplied { ino, fh } => later.unapplied.push((ino, fh)),
             Fact::LockHandle { ino, owner, fh } => later.lockers.push((ino, owner, fh)),

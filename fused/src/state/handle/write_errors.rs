@@ -22,7 +22,7 @@
 //! | fsync | once on each handle that was open, and on those opened before any fsync has failed |
 //! | write, close | on the handle that wrote, until its fsync has failed; a write only once |
 //! | release of a write lock | once on each handle that was open, unless its fsync has failed |
-//! | syncfs | once |
+//! | syncfs | once, which may be for a sync(2) that ignores the error |
 //!
 //! OpenBSD shares a handle among all descriptors of one access mode.  To reach each of them, its
 //! fsync fails until it is closed.
@@ -114,6 +114,11 @@ impl Handles {
             let _saved = Fact::FileError { ino, error }.save();
             Unreported { error, _saved }
         });
+    }
+
+    /// Forgets the error of a file that can no longer be opened.
+    pub fn forget_file_error(&mut self, ino: InodeNo) {
+        self.unreported.remove(&ino);
     }
 
     /// Has the next fsync(2) of `fh` fail, and the next release of a write lock.

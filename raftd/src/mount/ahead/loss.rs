@@ -129,6 +129,8 @@ impl Mounts {
     pub(super) fn invalidate(&self, index: u64) {
         for client in self.kernel_clients() {
             client.push(&RaftdToFused::InvalAll { index });
+            client.send_data_versions(index);
+            client.control.flush();
         }
     }
 

@@ -290,7 +290,8 @@ impl Journal {
     }
 
     /// Whether `mount` has made the proposal of `session` with number `seq`.  None if its slot may
-    /// have been overwritten.  A session that has ended counts as another node's.
+    /// have been overwritten.  A session that has ended counts as another node's, so a
+    /// mapping's store to the bytes of a write that was unanswered at its end is dropped.
     pub fn is_from(self, mount: MountKey, session: SessionId, seq: u64) -> Option<bool> {
         if self.get(Header::Session) != session.0 {
             return Some(false);
