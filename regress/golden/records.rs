@@ -24,6 +24,7 @@ use crate::samples::{Samples, hex};
 use common::ctl::MemberRole;
 use common::fs::*;
 use common::lock::{LockKind, LockRange};
+use common::mask::ByteMask;
 use common::snapshot::{ClusterId, Grace, Schedule, SnapshotKind};
 use common::transaction::{Access, Condition, Expect, Step, Transaction, TreePath, Version};
 use common::xattr::{ACL_DEFAULT, XattrMode};
@@ -833,6 +834,25 @@ fn staging(log: &mut Log) {
     }
 }
 
+fn masked_writes(log: &mut Log) {
+    log.leader(Op::SetClusterVersion(20));
+    let s = log.start(1, 500);
+    let ino = log.file(s, "mapped");
+    let masked = |offset| {
+        write(
+            ino,
+            WriteAt::Masked(offset, ByteMask::from_words(6, vec![0b101101])),
+        )
+    };
+    log.entry(Some(s), write(ino, WriteAt::Offset(0)), b"inline");
+    log.entry(Some(s), masked(2), b"ABCDEF");
+    log.by(s, truncate(ino, 3 * BLOCK));
+    // Into two holes, across the end of the file, and beyond it.
+    for offset in [2 * BLOCK - 3, 3 * BLOCK - 3, 3 * BLOCK] {
+        log.entry(Some(s), masked(offset), b"ABCDEF");
+    }
+}
+
 fn script(log: &mut Log) {
     let node = NodeId(1);
     let nonce = 1;
@@ -876,6 +896,7 @@ fn script(log: &mut Log) {
     let session = log.start(1, 401);
     log.by(session, Op::Postponed);
     lapsed_locks(log, session);
+    masked_writes(log);
 }
 
 /// The tag byte of each replicated key that meta/schema.rs defines.

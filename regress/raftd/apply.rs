@@ -22,6 +22,7 @@ mod attributes;
 use crate::dir::Dir;
 use bytes::Bytes;
 use common::fs::*;
+use common::mask::ByteMask;
 use common::xattr::{ACL_ACCESS, ACL_DEFAULT, CAPABILITY, XattrMode};
 use raftd::fs::apply::{apply, init};
 use raftd::fs::inode::{self, Contents, Inode};
@@ -44,6 +45,7 @@ mod adopt;
 mod delegation;
 mod dir;
 mod global_delegation;
+mod masked_apply;
 mod member;
 mod minfree;
 mod paths;
@@ -144,6 +146,13 @@ impl Tree {
 
     fn attr(&self, ino: InodeNo) -> Attr {
         inode::getattr(&self.meta.read(), ino).unwrap()
+    }
+
+    /// The notification that the file has got its present data, from `offset` on.
+    fn data_change(&self, ino: InodeNo, offset: u64) -> Change {
+        let data = Some(offset);
+        let version = self.attr(ino).data_version;
+        Change::Inode { ino, data, version }
     }
 
     fn lookup(&self, parent: InodeNo, name: &str) -> Result<Attr, FsError> {
@@ -521,7 +530,11 @@ fn create_and_find() {
 #[test]
 fn effects_list_the_changes() {
     let mut t = Tree::new();
-    let inode = |ino| Change::Inode { ino, data: None };
+    let inode = |ino| Change::Inode {
+        ino,
+        data: None,
+        version: 0,
+    };
     let entry = |parent, name: &str, lost| Change::Entry {
         parent,
         name: name.into(),
@@ -873,8 +886,7 @@ fn small_files_stay_inline() {
     let (outcome, effects) = t.write_at(f, WriteAt::Offset(3), b"abc");
     let attr = t.attr(f);
     assert_eq!(outcome, Ok(Reply::Written { offset: 3, attr }));
-    let data = Some(3);
-    assert_eq!(effects.changes, [Change::Inode { ino: f, data }]);
+    assert_eq!(effects.changes, [t.data_change(f, 3)]);
     assert_eq!(effects.data, []);
     assert_eq!(t.inline(f), b"\0\0\0abc");
     assert_eq!(t.attr(f).blocks, 8);
@@ -912,11 +924,14 @@ fn larger_files_spill() {
         DataOp::Write {
             ino: f,
             offset: INLINE_MAX as u64,
+            mask: None,
         },
     ];
     assert_eq!(effects.data, want);
-    let data = Some(INLINE_MAX as u64);
-    let want = [Change::Spilled { ino: f }, Change::Inode { ino: f, data }];
+    let want = [
+        Change::Spilled { ino: f },
+        t.data_change(f, INLINE_MAX as u64),
+    ];
     assert_eq!(effects.changes, want);
     let a = t.attr(f);
     assert_eq!((a.size, a.blocks), (INLINE_MAX as u64 + 1, 8));
@@ -927,7 +942,14 @@ fn larger_files_spill() {
     assert_eq!(e.data, [DataOp::Truncate { ino: f, size: 0 }]);
     assert_eq!(t.used_blocks(), 0);
     let (_, e) = t.write_at(f, WriteAt::End, b"abc");
-    assert_eq!(e.data, [DataOp::Write { ino: f, offset: 0 }]);
+    assert_eq!(
+        e.data,
+        [DataOp::Write {
+            ino: f,
+            offset: 0,
+            mask: None
+        }]
+    );
 
     // Truncating also spills.
     let g = t.make(create(ROOT, "g"));
@@ -1024,13 +1046,7 @@ fn preallocation() {
         len,
     };
     assert_eq!(e.data, [zero(100, 8093)]);
-    assert_eq!(
-        e.changes,
-        [Change::Inode {
-            ino: f,
-            data: Some(100)
-        }]
-    );
+    assert_eq!(e.changes, [t.data_change(f, 100)]);
     assert_eq!(blocks(&t, f), 3);
     let e = t.effects(fallocate(f, Punch, 0..9100, true));
     assert_eq!(e.data, [zero(0, 12288)]);
@@ -1232,7 +1248,14 @@ fn access_times() {
     let op = read(&t, f);
     let effects = t.effects(op.clone());
     let data = None;
-    assert_eq!(effects.changes, [Change::Inode { ino: f, data }]);
+    assert_eq!(
+        effects.changes,
+        [Change::Inode {
+            ino: f,
+            data,
+            version: 0
+        }]
+    );
     let attr = t.attr(f);
     let want = Attr {
         atime: time(t.index as i64),
@@ -2080,6 +2103,11 @@ fn extents_of(v: &View<'_>, ino: InodeNo) -> usize {
 struct Rng(u64);
 
 impl Rng {
+    fn mask(&mut self, len: usize) -> ByteMask {
+        let words = (0..len.div_ceil(64)).map(|_| self.next());
+        ByteMask::from_words(len, words.collect())
+    }
+
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -2298,8 +2326,9 @@ impl Script {
                 let most = 2 << self.rng.below(17);
                 let len = self.rng.below(most) as usize;
                 let byte = self.rng.next() as u8;
-                let at = match self.rng.below(3) {
+                let at = match self.rng.below(4) {
                     0 => WriteAt::End,
+                    1 => WriteAt::Masked(self.size(), self.rng.mask(len)),
                     _ => WriteAt::Offset(self.size()),
                 };
                 let kill_priv = self.kill_priv();

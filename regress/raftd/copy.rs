@@ -392,7 +392,7 @@ fn power_cuts_between_random_entries() {
 #[test]
 fn a_power_cut_after_each_step_of_taking_and_dropping() {
     let old = Random::new(1).bytes(9 * BLOCK);
-    let at = WriteAt::Offset(100);
+    let at = || WriteAt::Offset(100);
     let first = FIRST + 2;
     let second = FIRST + 4;
     let inodes = vec![INO];
@@ -400,10 +400,10 @@ fn a_power_cut_after_each_step_of_taking_and_dropping() {
         (create("f"), b""),
         (write(INO, WriteAt::End), &old),
         (take("first"), b""),
-        (write(INO, at), &old),
+        (write(INO, at()), &old),
         (take("second"), b""),
         (resize(INO, 5000), b""),
-        (write(INO, at), b"new"),
+        (write(INO, at()), b"new"),
         (unlink("f"), b""),
         (Op::ReleaseOrphans { inodes }, b""),
         (Op::DropSnapshot { id: second }, b""),
@@ -422,7 +422,7 @@ fn a_power_cut_after_each_step_of_taking_and_dropping() {
 #[test]
 fn a_power_cut_after_each_step_of_emptying_and_restoring() {
     let old = Random::new(1).bytes(9 * BLOCK + 5);
-    let at = WriteAt::Offset(100);
+    let at = || WriteAt::Offset(100);
     let snapshot = FIRST + 4;
     let ino = InodeNo(3);
     let steps: [(Op, &[u8]); 13] = [
@@ -433,7 +433,7 @@ fn a_power_cut_after_each_step_of_emptying_and_restoring() {
         (take("s"), b""),
         (write(INO, WriteAt::End), &old),
         (resize(INO, 0), b""),
-        (write(INO, at), &old),
+        (write(INO, at()), &old),
         (
             Op::Adopt {
                 ino,
@@ -443,7 +443,7 @@ fn a_power_cut_after_each_step_of_emptying_and_restoring() {
             b"",
         ),
         (write(ino, WriteAt::Offset(10 * BLOCK)), &old),
-        (write(ino, at), b"new"),
+        (write(ino, at()), b"new"),
         (Op::DropSnapshot { id: snapshot }, b""),
         (Op::PurgeSnapshot, b""),
     ];

@@ -171,3 +171,75 @@ fn a_later_write_leaves_an_earlier_one_its_space() {
     assert!(node.read(other) == vec![2; 10 << 20]);
     drop((store, node));
 }
+
+#[test]
+fn masked_writes_read_their_dropped_payloads_from_the_log() {
+    const LEN: u64 = 64 << 10;
+    let dir = Dir::new("queue");
+    let (mut node, store, [slow, _]) = two_files(&dir.0);
+    let size = 8 * MIB - 100;
+    node.op(resize(slow, size), b"").unwrap();
+    let mut want = node.read(slow);
+    let paused = pause(&node, &store, slow);
+    let bytes = Random::new(1).bytes(8 * MIB);
+    let runs = [(7, 5000), (LEN - 200, LEN)];
+    // Each entry is a group of two.  The last write reaches beyond the end of the file.
+    for (pair, offset) in (0..).zip((0..8 * MIB).step_by(2 * LEN as usize)) {
+        let ops = [offset, offset + LEN].map(|at| masked(slow, at, LEN, &runs));
+        let group = raftd::fs::batch::group(ops.iter().map(|op| (op, LEN as u32))).unwrap();
+        let index = node.end();
+        let mut entry = normal(index, group, &bytes[offset as usize..][..2 * LEN as usize]);
+        if let EntryPayload::Normal(cmd) = &mut entry.payload {
+            cmd.origin.as_mut().unwrap().seq += pair;
+        }
+        node.append(vec![entry]);
+        node.apply_metadata(index, index + 1);
+    }
+    assert!(store.queues().memory() < 3 << 20);
+    drop(paused);
+    drop(pause(&node, &store, slow));
+    for (at, byte) in (0..).zip(&mut want) {
+        if runs.iter().any(|run| (run.0..run.1).contains(&(at % LEN))) {
+            *byte = bytes[at as usize];
+        }
+    }
+    assert!(store.read_verified(slow, 0, want.len()).unwrap() == Some(want));
+    assert_eq!(store.queues().memory(), 0);
+}
+
+#[test]
+fn a_masked_write_beyond_the_end_claims_no_checksum_file() {
+    let dir = Dir::new("queue");
+    let (mut node, store, [slow, _]) = two_files(&dir.0);
+    let _paused = pause(&node, &store, slow);
+    let op = masked(slow, 0, 32 * BLOCK, &[(0, 1)]);
+    queue(&mut node, [(op, vec![2; 32 * BLOCK as usize])]);
+    assert!(store.queues().has_jobs(slow));
+    assert_eq!(store.account().backlog().files, 0);
+}
+
+/// The backing file is not recreated, because its inode is gone by the time of the write.
+#[test]
+fn a_masked_write_to_a_missing_and_removed_file_does_not_stall() {
+    let dir = Dir::new("queue");
+    let (node, store, [slow, _]) = two_files(&dir.0);
+    drop((node, store));
+    fs::remove_file(&backing_files(&dir.0)[&slow.0]).unwrap();
+    let mut node = Node::open(&dir.0);
+    let store = node.store.clone();
+    let paused = pause(&node, &store, slow);
+    let ops = [
+        (masked(slow, 0, 100, &[(0, 1)]), vec![2; 100]),
+        (unlink("slow"), Vec::new()),
+        (Op::ReleaseOrphans { inodes: vec![slow] }, Vec::new()),
+    ];
+    queue(&mut node, ops);
+    drop(paused);
+    let drained = store.pause_file(slow, Instant::now() + PATIENCE / 6);
+    let is_drained = node.rt.block_on(drained).is_ok();
+    if !is_drained {
+        // The runtime would wait for the stalled worker.
+        std::mem::forget(node);
+    }
+    assert!(is_drained);
+}

@@ -22,6 +22,7 @@ use raftd::fs::superblock;
 use raftd::meta::schema::{FILE, INODE, key};
 use raftd::meta::versioned::RawAccess;
 use raftd::store::salvage;
+use raftd::store::salvage::offline::OfflineStore;
 
 const PAGE: usize = 4096;
 const ENTRY: u8 = 4;
@@ -491,6 +492,51 @@ fn logged_writes_reach_files_that_have_changed_their_owner() {
     damage_entry(&dir, FIRST);
     let (report, got) = salvaged(&dir);
     assert!(got == want && !report.contains("snapshot s: removed"));
+}
+
+/// Leaves the file /mapped with a masked write that only the log has, as after a power cut.  The
+/// write selects nothing of block 2, and reaches beyond the end.  Returns the file and its data.
+fn logged_masked_write(dir: &Path) -> (InodeNo, Vec<u8>) {
+    history(dir, 0, 0);
+    let mut node = Node::open(dir);
+    let ino = node.create("mapped");
+    let old = vec![1; 4 * PAGE + 50];
+    node.op(write(ino, WriteAt::End), &old).unwrap();
+    node.checkpoint();
+    let bytes = Random::new(1).bytes(6 * BLOCK);
+    let runs = [(10, 20), (30, 5000), (3 * BLOCK, 5 * BLOCK)];
+    node.op(masked(ino, 100, 6 * BLOCK, &runs), &bytes).unwrap();
+    let want = node.read(ino);
+    drop(node);
+    fs::write(&backing_files(dir)[&ino.0], old).unwrap();
+    (ino, want)
+}
+
+#[test]
+fn a_logged_masked_write_stores_only_its_bytes() {
+    let scratch = Scratch::new();
+    let dir = scratch.node();
+    let (ino, want) = logged_masked_write(&dir);
+    let offline = OfflineStore::open(&dir, false, false).unwrap();
+    assert!(offline.read(ino, 0, want.len()).unwrap().as_ref() == Some(&want));
+    drop(offline);
+    damage_entry(&dir, FIRST);
+    let (report, got) = salvaged(&dir);
+    assert!(got["/mapped"] == want && !report.contains("/mapped"));
+}
+
+#[test]
+fn a_logged_masked_write_hides_no_damage_between_its_bytes() {
+    let scratch = Scratch::new();
+    let dir = scratch.node();
+    let (ino, want) = logged_masked_write(&dir);
+    change(&backing_files(&dir)[&ino.0], |bytes| bytes[2 * PAGE] ^= 1);
+    let offline = OfflineStore::open(&dir, false, false).unwrap();
+    assert!(offline.read(ino, 0, want.len()).unwrap().is_none());
+    drop(offline);
+    damage_entry(&dir, FIRST);
+    let report = salvage::run(&dir, Some("test"), &options()).unwrap();
+    assert!(report.contains("/mapped"), "{report}");
 }
 
 #[test]

@@ -93,6 +93,15 @@ impl Model {
         };
         match op {
             DataOp::Spill { ref contents, .. } => file = nonzero(0, contents),
+            DataOp::Write {
+                offset,
+                mask: Some(ref mask),
+                ..
+            } => {
+                for run in mask.runs() {
+                    file.extend(nonzero(offset + run.start as u64, &bytes[run]));
+                }
+            }
             DataOp::Write { offset, .. } => file.extend(nonzero(offset, bytes)),
             DataOp::Truncate { size, .. } => file.retain(|at, _| *at < size),
             DataOp::Zero { offset, len, .. } => {
@@ -354,7 +363,7 @@ fn random_step(m: &mut Model, rng: &mut Rng) {
     let check = PermCheck::Kernel;
     let kill_priv = KillPriv::No;
     let ids = Vec::from_iter(m.copies.keys().copied());
-    let op = match rng.below(49) {
+    let op = match rng.below(52) {
         0..=2 if inodes.iter().filter(|(_, i)| i.nlink > 0).count() < 9 => create(dir, name),
         3 if dirs.len() < 5 => mkdir(dir, name),
         4 => link(ino, dir, name),
@@ -418,6 +427,7 @@ fn random_step(m: &mut Model, rng: &mut Rng) {
         n => {
             let at = match n {
                 32 | 33 => WriteAt::End,
+                49.. => WriteAt::Masked(offset(rng), rng.mask(bytes.len())),
                 _ => WriteAt::Offset(offset(rng)),
             };
             Op::Write { ino, at, kill_priv }

@@ -18,6 +18,7 @@
 use crate::dir::{Dir, Tmpfs};
 use bytes::Bytes;
 use common::fs::*;
+use common::mask::ByteMask;
 use futures_util::stream;
 use openraft::alias::{LeaderIdOf, SnapshotOf};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -60,6 +61,7 @@ mod checksum;
 mod copy;
 mod dir;
 mod indirect;
+mod masked_write;
 mod meta_damage;
 mod order;
 mod quarantine;
@@ -334,6 +336,15 @@ fn write(ino: InodeNo, at: WriteAt) -> Op {
     }
 }
 
+/// A write of `len` bytes that stores only `runs` of them.
+fn masked(ino: InodeNo, offset: u64, len: u64, runs: &[(u64, u64)]) -> Op {
+    let mut mask = ByteMask::new(len as usize);
+    for &(start, end) in runs {
+        mask.set(start as usize..end as usize, true);
+    }
+    write(ino, WriteAt::Masked(offset, mask))
+}
+
 fn resize(ino: InodeNo, size: u64) -> Op {
     let set = SetAttr {
         size: Some(size),
@@ -389,7 +400,7 @@ fn random_entry(seed: u64, index: u64) -> Entry {
         3..=6 => 1 + r.below(20_000),
         _ => 1 + r.below(200_000),
     };
-    let (op, bytes) = match r.below(25) {
+    let (op, bytes) = match r.below(30) {
         0..=3 => (create(&name), Vec::new()),
         4..=9 => {
             let at = WriteAt::Offset(r.below(100_000) >> r.below(17));
@@ -428,6 +439,15 @@ fn random_entry(seed: u64, index: u64) -> Entry {
             };
             (Op::Fallocate { ino, what }, Vec::new())
         }
+        25.. => {
+            let mut run = || {
+                let start = r.below(len);
+                (start, start + 1 + (r.below(len) >> r.below(12)))
+            };
+            let runs = [run(), run(), run()];
+            let offset = r.below(100_000) >> r.below(17);
+            (masked(ino, offset, len, &runs), r.bytes(len))
+        }
         _ => (Op::Nop, Vec::new()),
     };
     normal(index, op, &bytes)
@@ -450,6 +470,22 @@ impl Model {
             match (&cmd.op, reply) {
                 (Op::Create { .. }, Reply::Entry { attr, created }) if *created => {
                     self.0.insert(attr.ino, Vec::new());
+                }
+                (
+                    Op::Write {
+                        ino,
+                        at: WriteAt::Masked(offset, mask),
+                        ..
+                    },
+                    _,
+                ) => {
+                    let bytes = cmd.payload.bytes().unwrap();
+                    let file = self.0.get_mut(ino).unwrap();
+                    for at in mask.runs().flatten() {
+                        if let Some(byte) = file.get_mut(*offset as usize + at) {
+                            *byte = bytes[at];
+                        }
+                    }
                 }
                 (Op::Write { ino, .. }, Reply::Written { offset, .. }) => {
                     let bytes = cmd.payload.bytes().unwrap();
@@ -497,6 +533,10 @@ fn clean(seed: u64, len: u64) -> (Dir, Node) {
     }
     for (ino, bytes) in &model.0 {
         assert!(node.read(*ino) == *bytes, "contents of {ino}");
+        if node.store.data().exists(*ino) {
+            let verified = node.store.read_verified(*ino, 0, bytes.len()).unwrap();
+            assert!(verified.is_some(), "checksums of {ino}");
+        }
     }
     assert_eq!(node.dump().1.len(), model.0.len());
     (dir, node)

@@ -452,8 +452,7 @@ fn a_change_drops_capabilities() {
         assert!(t.attr(f).xattrs, "{what}");
     };
     arm(&mut t);
-    let at = WriteAt::Offset(0);
-    t.write_at(f, at, b"as root").0.unwrap();
+    t.write_at(f, WriteAt::Offset(0), b"as root").0.unwrap();
     assert_eq!(t.list(f), "security.capability\0user.a\0");
     assert_eq!(t.mode(f), 0o6755);
     t.write_at(f, WriteAt::End, b"as root").0.unwrap();
@@ -461,7 +460,7 @@ fn a_change_drops_capabilities() {
     arm(&mut t);
     let write = |kill_priv| Op::Write {
         ino: f,
-        at,
+        at: WriteAt::Offset(0),
         kill_priv,
     };
     t.full(

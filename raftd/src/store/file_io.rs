@@ -22,7 +22,6 @@
 
 use super::Store;
 use super::checkpoint::PURGE_POLL;
-use super::checksum::blocks_of;
 use super::queue::{Job, Ticket};
 use super::replay_checksums::ReplayChecksums;
 use super::reserves::Backlog;
@@ -215,7 +214,7 @@ impl Worker {
                 .verify_edges(op, len, job.old_size, is_replay)
                 .map(Box::new);
         }
-        let merged = self.merge(op, bytes)?;
+        let merged = store.data.merge(op, bytes)?;
         let bytes = merged.as_deref().unwrap_or(bytes);
         match *op {
             DataOp::Copy {
@@ -237,30 +236,6 @@ impl Worker {
         }
         store.update_holes(op, len, job.old_size);
         Ok(())
-    }
-
-    /// If `op` is a masked write, returns the present bytes of its range with the selected ones of
-    /// `payload` in their places.  One write of those costs far less than one for each run.
-    fn merge(&self, op: &DataOp, payload: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        let DataOp::Write {
-            ino,
-            offset,
-            mask: Some(ref mask),
-        } = *op
-        else {
-            return Ok(None);
-        };
-        let mut bytes = Vec::with_capacity(mask.covered());
-        for part in blocks_of(offset, mask) {
-            // A block that is overwritten whole has not been verified, and may be unreadable.
-            if !mask.contains(part.clone()) {
-                let at = offset + part.start as u64;
-                bytes.extend(self.store.data.read(ino, at, part.len())?);
-            }
-            bytes.resize(part.end, 0);
-        }
-        mask.copy(payload, &mut bytes);
-        Ok(Some(bytes))
     }
 
     /// On a full disk, frees data early that applied entries have removed: deleted files and, if

@@ -69,8 +69,10 @@ impl Written {
             Change::Inode { ino, data, version } => Some((ino, data?, version)),
             _ => None,
         })?;
+        let mask = cmd.op.mask();
         // A file that grows by a hole keeps its bytes: a page has zeros beyond the end already.
         let end = match &cmd.op {
+            Op::Write { .. } if mask.is_some() => old_size.min(from + u64::from(cmd.payload.len)),
             Op::Write { .. } => from + u64::from(cmd.payload.len),
             Op::Setattr { .. } => old_size,
             Op::Fallocate { what, .. } if what.how == FallocateMode::Reserve => from,
@@ -80,7 +82,7 @@ impl Written {
         let origin = cmd.origin?;
         let written = Written {
             range: from..end,
-            mask: cmd.op.mask().cloned(),
+            mask: mask.map(|mask| mask.slice(0..(end - from) as usize)),
             session: origin.session,
             seq: origin.seq,
         };

@@ -95,7 +95,9 @@ impl Job {
         let len = u64::from(self.payload.len);
         let new_files = |end| checksum_files(end).saturating_sub(checksum_files(self.old_size));
         match self.op {
-            DataOp::Write { offset, .. } => backlog.files = new_files(offset + len),
+            DataOp::Write { .. } => {
+                backlog.files = self.op.changed_range(len).map_or(0, |it| new_files(it.end));
+            }
             DataOp::Spill { .. } => backlog.files = 1,
             DataOp::Truncate { size, .. } => {
                 backlog.files = new_files(size);

@@ -139,7 +139,11 @@ impl Salvage<'_> {
             DataOp::Spill { contents, .. } if !self.is_complete => {
                 self.data.write(ino, 0, contents)?
             }
-            _ => drop(self.data.apply(op, size, bytes)?),
+            _ => {
+                let merged = self.data.merge(op, bytes)?;
+                self.data
+                    .apply(op, size, merged.as_deref().unwrap_or(bytes))?;
+            }
         }
         let Some(changed) = op.changed_range(bytes.len() as u64) else {
             return Ok(());
@@ -148,6 +152,17 @@ impl Salvage<'_> {
             // An extension also changes the block at the old end of the file.
             let first = changed.start.min(size) / BLOCK;
             return self.checksums.truncate_checksums(ino, first * BLOCK);
+        }
+        if let Some(mask) = op.mask() {
+            // A block without selected bytes keeps its checksum, which may reveal damage.
+            let block_of = |at: usize| (changed.start + at as u64) / BLOCK;
+            let mut cleared = 0;
+            for run in mask.runs() {
+                let first = block_of(run.start).max(cleared);
+                cleared = block_of(run.end - 1) + 1;
+                self.checksums.clear_checksums(ino, first, cleared)?;
+            }
+            return Ok(());
         }
         let first = changed.start / BLOCK;
         let end = changed.end.div_ceil(BLOCK);

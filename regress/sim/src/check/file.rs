@@ -16,6 +16,7 @@
 
 use super::linearize::Model;
 use std::fmt;
+use std::ops::Range;
 
 /// `len` copies of `byte`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -38,6 +39,8 @@ pub struct File(Vec<Run>);
 pub enum FileOp {
     /// A write at this offset.
     Write(Run, u64),
+    /// A write at this offset that stores only these parts of its run, and none beyond the end.
+    Masked(Run, u64, Vec<Range<u64>>),
     /// An append, and the offset that it has reported.
     Append(Run, Option<u64>),
     Truncate(u64),
@@ -90,6 +93,14 @@ impl File {
         file.copy(self, offset + run.len, u64::MAX);
         file
     }
+
+    fn merged(&self, byte: u8, offset: u64, parts: &[Range<u64>]) -> File {
+        let store = |file: File, part: &Range<u64>| {
+            let len = part.end - part.start;
+            file.written(Run { byte, len }, offset + part.start)
+        };
+        parts.iter().fold(self.clone(), store).resized(self.size())
+    }
 }
 
 impl Model for File {
@@ -98,6 +109,7 @@ impl Model for File {
     fn step(&self, op: &FileOp) -> Option<File> {
         match *op {
             FileOp::Write(run, offset) => Some(self.written(run, offset)),
+            FileOp::Masked(run, offset, ref parts) => Some(self.merged(run.byte, offset, parts)),
             FileOp::Append(_, Some(offset)) if offset != self.size() => None,
             FileOp::Append(run, _) => Some(self.written(run, self.size())),
             FileOp::Truncate(size) => Some(self.resized(size)),

@@ -59,6 +59,21 @@ fn a_stale_read_is_reported() {
 }
 
 #[test]
+fn a_masked_write_keeps_the_other_bytes_and_the_size() {
+    let is_valid = |data| {
+        let masked = FileOp::Masked(Run { byte: b'm', len: 5 }, 1, vec![0..1, 2..5]);
+        check::<File>(&[
+            event(1, 2, write(b'x', 5, 0)),
+            event(3, 4, masked),
+            event(5, 6, read(data)),
+        ])
+        .is_ok()
+    };
+    assert!(is_valid("xmxmm"));
+    assert!(!is_valid("xmmmm") && !is_valid("xmxmmm"));
+}
+
+#[test]
 fn an_indeterminate_append_takes_effect_at_most_once() {
     let is_valid = |first, second| {
         let append = event(1, None, FileOp::Append(Run { byte: b'x', len: 1 }, None));

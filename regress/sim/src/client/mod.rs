@@ -283,6 +283,11 @@ impl Client {
         self.key.is_none() || self.protocol().known.contains(&ino)
     }
 
+    /// The data version that raftd has sent for an open file at the start of this connection.
+    pub fn first_version(&self, ino: InodeNo) -> Option<u64> {
+        self.protocol().first_versions.get(&ino).copied()
+    }
+
     pub fn cancel_lock(&self, pending: &Pending, ino: InodeNo) {
         let id = pending.id;
         self.protocol().notify(FusedToRaftd::CancelLock { id, ino });

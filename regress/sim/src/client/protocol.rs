@@ -93,6 +93,8 @@ pub struct Protocol {
     open_cache: OpenCache,
     /// The number of recalls so far.
     pub recalls: u64,
+    /// The data versions of the files that this connection has invalidated whole before Resumed.
+    pub first_versions: BTreeMap<InodeNo, u64>,
 }
 
 pub fn boottime() -> Duration {
@@ -128,6 +130,7 @@ impl Protocol {
     pub fn disconnect(&mut self) {
         self.is_resumed = false;
         self.drops_replies = false;
+        self.first_versions.clear();
         self.open_cache = OpenCache::default();
         for writer in take(&mut self.writers) {
             let _ = writer.shutdown();
@@ -402,6 +405,14 @@ impl Protocol {
                 self.retry(true);
                 self.notify(FusedToRaftd::Retried);
                 self.is_resumed = true;
+            }
+            RaftdToFused::InvalInode {
+                ino,
+                data: Some(0),
+                version,
+                ..
+            } if !self.is_resumed => {
+                self.first_versions.insert(ino, version);
             }
             RaftdToFused::Lease { until } if until > self.lease => {
                 self.lease = until;

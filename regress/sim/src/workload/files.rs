@@ -23,14 +23,18 @@ use crate::client::{Client, Error, Result};
 use crate::host::WRITE_MAX;
 use crate::random::{below, chance, pick, range};
 use crate::report::count;
-use crate::{coverage, ctl};
+use crate::{coverage, ctl, digests};
 use common::ctl::{CtlRep, CtlReq};
 use common::fs::{Attr, BLOCK, FsError, INLINE_MAX, IO_MAX, InodeNo, KillPriv};
+use common::mask::ByteMask;
 use common::msg::{ChannelKind, FsOp, FsRep, LookedUp};
 use common::timing::READ_LEASE_MAX;
+use raftd::fs::op::MASKED_SINCE;
 use std::cell::Cell;
 use std::fmt::Debug;
+use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 const EXTENT: u64 = 1 << 20;
 
@@ -75,8 +79,22 @@ pub fn write(ino: InodeNo, run: Run, offset: u64, append: bool, sync: bool) -> (
         append,
         kill_priv: KillPriv::No,
         sync,
+        mask: None,
     };
     (op, vec![run.byte; run.len as usize])
+}
+
+/// The request and the bytes of a writeback that has changed only `parts` of its run.  The other
+/// bytes have the same value, so that a read notices if they are stored.
+pub fn masked_write(ino: InodeNo, run: Run, offset: u64, parts: &[Range<u64>]) -> (FsOp, Vec<u8>) {
+    let (mut op, data) = write(ino, run, offset, false, true);
+    if let FsOp::Write { mask, .. } = &mut op {
+        let mask = mask.insert(ByteMask::new(data.len()));
+        for part in parts {
+            mask.set_in_file(0, part.clone(), true);
+        }
+    }
+    (op, data)
 }
 
 /// Whether the file's node has rejoined the cluster, or was presumed dead, while the file was open.
@@ -201,11 +219,18 @@ impl Caller<'_> {
         let sent = Vec::from_iter(ops.into_iter().map(|op| {
             let (counter, (request, data)) = match op {
                 FileOp::Write(run, at) => ("op: write", write(ino, run, at, false, sync)),
+                FileOp::Masked(run, at, ref parts) => {
+                    ("op: masked write", masked_write(ino, run, at, parts))
+                }
                 FileOp::Append(run, _) => {
                     ("op: append", write(ino, run, file.size.get(), true, sync))
                 }
                 FileOp::Truncate(size) => ("op: truncate", (setattr(ino, Some(size)), Vec::new())),
                 _ => unreachable!("{op:?} is no change"),
+            };
+            let op = match op {
+                FileOp::Masked(run, at, _) if self.lacks_masks() => FileOp::Write(run, at),
+                op => op,
             };
             (counter, op, now(), client.send(request, data, channel))
         }));
@@ -262,6 +287,24 @@ impl Caller<'_> {
         }
     }
 
+    fn lacks_masks(&self) -> bool {
+        self.workload.lacks_masks.load(Ordering::Relaxed)
+    }
+
+    /// Draws a masked write, or a plain one if the cluster version may rise before raftd gets it.
+    fn draw_writeback(&self) -> FileOp {
+        let run = self.draw_run();
+        let offset = self.draw_offset();
+        let version = digests::store(self.client.host.index).cluster_version();
+        if version < MASKED_SINCE && !self.lacks_masks() {
+            return FileOp::Write(run, offset);
+        }
+        let mut ends = Vec::from_iter((0..2 * range(1..=3)).map(|_| range(0..=run.len)));
+        ends.sort_unstable();
+        let parts = ends.chunks(2).map(|ends| ends[0]..ends[1]);
+        FileOp::Masked(run, offset, parts.collect())
+    }
+
     /// Makes a random change to the file's data.
     pub fn change_data(&mut self, file: &Handle) -> Result {
         let ino = file.ino;
@@ -275,7 +318,7 @@ impl Caller<'_> {
         } else {
             FsOp::Fsync { ino }
         };
-        let (ops, flush) = match below(8) {
+        let (ops, flush) = match below(11) {
             0 => (vec![FileOp::Truncate(self.draw_offset())], None),
             1 => (vec![write()], None),
             2 => (vec![write()], Some(flush)),
@@ -291,6 +334,8 @@ impl Caller<'_> {
                     (vec![FileOp::Append(run, None)], None)
                 }
             }
+            6 | 7 => (vec![self.draw_writeback()], None),
+            8 => (vec![write(), self.draw_writeback(), write()], Some(flush)),
             _ => (vec![FileOp::Append(self.draw_run(), None)], None),
         };
         self.change(file, ops, flush)

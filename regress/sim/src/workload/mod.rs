@@ -53,7 +53,7 @@ use crate::tuning::has_small_disks;
 use crate::{ctl, report};
 pub use caches::CacheChange;
 pub use caller::{attr_of, setattr, walk};
-pub use files::write;
+pub use files::{masked_write, write};
 pub use filling::WARM_UP;
 pub use names::{create, mkdir};
 
@@ -181,6 +181,7 @@ pub struct Workload {
     last_unique: AtomicU64,
     has_disk_faults: AtomicBool,
     has_quotas: AtomicBool,
+    lacks_masks: AtomicBool,
     history: Mutex<History>,
     attempts: Mutex<Vec<Attempt>>,
     grants: Mutex<Vec<Grant>>,
@@ -237,6 +238,7 @@ impl Workload {
             last_unique: AtomicU64::new(0),
             has_disk_faults: AtomicBool::new(false),
             has_quotas: AtomicBool::new(false),
+            lacks_masks: AtomicBool::new(false),
             history: Mutex::default(),
             attempts: Mutex::default(),
             grants: Mutex::default(),
@@ -355,6 +357,12 @@ impl Workload {
     /// Permits EXDEV from now on: a file is outside a new quota until it is counted (dfs-posix(7)).
     pub fn allow_quota_errors(&self) {
         self.has_quotas.store(true, Ordering::Relaxed);
+    }
+
+    /// Expects a masked write to store all its bytes.  The scenario must keep the cluster version
+    /// below that of masks until `finish`.
+    pub fn expect_no_masks(&self) {
+        self.lacks_masks.store(true, Ordering::Relaxed);
     }
 
     /// Permits EIO and ENOSPC from now on.

@@ -16,6 +16,7 @@
 
 use super::Scenario;
 use super::test_file::{BYTE, OFFSET, TestFile, await_that, call, data_directory, schedule_resync};
+use crate::check::file::Run;
 use crate::coverage::has_rejoined_since;
 use crate::kernel::disk::{self, Area};
 use crate::kernel::inodes::block_sync;
@@ -26,6 +27,7 @@ use crate::scenario::fault::Outage::*;
 use crate::scenario::fault::around;
 use crate::scenario::formation::Layout;
 use crate::scenario::{ms, secs};
+use crate::workload::masked_write;
 use common::ctl::{CtlReq, MemberRole::Voter};
 use common::fs::{BLOCK, Fallocate, FallocateMode, InodeNo, KillPriv};
 use common::msg::FsOp;
@@ -62,6 +64,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     power_loss_before_replay,
     outage_during_database_compaction,
     garbage_in_reserved_hole,
+    garbage_within_masked_write,
     garbage_on_resync_source,
     garbage_in_checksum_file,
     garbage_behind_append,
@@ -357,18 +360,7 @@ fn power_loss_before_replay() {
 fn garbage_in_reserved_hole() {
     let cluster = Cluster::form(Layout::static_peers(3));
     let file = TestFile::create(&cluster, "file");
-    let what = Fallocate {
-        how: FallocateMode::Reserve,
-        offset: 0,
-        len: 4 * OFFSET,
-        keep_size: false,
-        kill_priv: KillPriv::No,
-    };
-    let reserve = FsOp::Fallocate {
-        ino: file.ino,
-        what,
-    };
-    call(&cluster, 1, reserve, Vec::new()).expect("fallocate");
+    reserve(&cluster, file.ino);
     let offset = 2 * OFFSET + BLOCK;
     let down = interrupt_write(&cluster, &file, offset, || cluster.inject(Down(1, Kill)));
     leave_garbage(&file, 1, "", offset - BLOCK, 3 * BLOCK);
@@ -378,6 +370,40 @@ fn garbage_in_reserved_hole() {
         expect_zeros(&cluster, 1, file.ino, offset);
     }
     cluster.finish();
+}
+
+/// On OpenBSD, the bytes that a masked write leaves out stay zeros: in a hole, and in a reserved one.
+fn garbage_within_masked_write() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let file = TestFile::create(&cluster, "file");
+    let len = 3 * BLOCK;
+    let run = Run { byte: BYTE, len };
+    for offset in [2 * BLOCK, 2 * OFFSET + BLOCK] {
+        if offset > OFFSET {
+            reserve(&cluster, file.ino);
+            cluster.node(1).edit().had_bit_flip = true;
+        }
+        let write = masked_write(file.ino, run, offset, std::slice::from_ref(&(len - 1..len)));
+        let kill = || cluster.inject(Down(1, Kill));
+        let down = interrupt(&cluster, &file, write, offset + len - 1, kill);
+        leave_garbage(&file, 1, "", offset, len);
+        cluster.heal(down);
+        for block in 0..3 {
+            expect_zeros(&cluster, 1, file.ino, offset + block * BLOCK);
+        }
+    }
+    cluster.finish();
+}
+
+fn reserve(cluster: &Cluster, ino: InodeNo) {
+    let what = Fallocate {
+        how: FallocateMode::Reserve,
+        offset: 0,
+        len: 4 * OFFSET,
+        keep_size: false,
+        kill_priv: KillPriv::No,
+    };
+    call(cluster, 1, FsOp::Fallocate { ino, what }, Vec::new()).expect("fallocate");
 }
 
 /// On OpenBSD, a resync does not copy garbage from a source that has yet to replay the write beside
@@ -463,6 +489,7 @@ fn write_byte(ino: InodeNo, offset: u64) -> FsOp {
         append: false,
         kill_priv: KillPriv::No,
         sync: true,
+        mask: None,
     }
 }
 
@@ -473,15 +500,26 @@ fn interrupt_write<T>(
     offset: u64,
     kill: impl FnOnce() -> T,
 ) -> T {
+    let last = offset + BLOCK - 1;
+    let write = (write_byte(file.ino, last), vec![BYTE]);
+    interrupt(cluster, file, write, last, kill)
+}
+
+/// Sends a write that stores `BYTE` at offset `last`, and calls `kill` before that is synced.
+fn interrupt<T>(
+    cluster: &Arc<Cluster>,
+    file: &TestFile<'_>,
+    (write, data): (FsOp, Vec<u8>),
+    last: u64,
+    kill: impl FnOnce() -> T,
+) -> T {
     // After this checkpoint, a replay no longer rewrites the whole file.
     cluster.heal(cluster.inject(Down(1, Stop)));
     file.expect_readable(1);
-    let last = offset + BLOCK - 1;
-    let write = write_byte(file.ino, last);
     let slow = cluster.inject(SlowDisk(1, ms(100)));
     let host = cluster.node(1).host.clone();
     let writer = cluster.clone();
-    let writer = host.spawn("writer", move || call(&writer, 1, write, vec![BYTE]));
+    let writer = host.spawn("writer", move || call(&writer, 1, write, data));
     let has_byte = |bytes: Vec<u8>| bytes.get(last as usize) == Some(&BYTE);
     await_that("write", || fs::read(file.path(1, "")).is_ok_and(has_byte));
     let killed = kill();

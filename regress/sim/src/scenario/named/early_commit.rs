@@ -540,6 +540,7 @@ fn early_commit_behind_backlog() {
             append: false,
             kill_priv: KillPriv::No,
             sync: false,
+            mask: None,
         };
         test.start(test.leader, op, vec![1; WRITE_MAX])
     };

@@ -115,6 +115,7 @@ fn delayed_write_is_sent() {
                 append: false,
                 kill_priv: KillPriv::No,
                 sync: false,
+                mask: None,
             };
             let before = last();
             let writing = writer.start(op, vec![1]);

@@ -44,6 +44,7 @@ mod resync;
 mod shared_disk;
 mod snapshots;
 mod test_file;
+mod writeback;
 
 use super::cluster::Cluster;
 use super::formation::Layout;
@@ -76,6 +77,7 @@ pub fn all() -> Vec<Scenario> {
         queues::SCENARIOS,
         resync::SCENARIOS,
         snapshots::SCENARIOS,
+        writeback::SCENARIOS,
     ];
     lists.concat()
 }

@@ -98,15 +98,17 @@ fn lose_change_and_reload() -> (Arc<Cluster>, Arc<Node>, Arc<Client>, InodeNo) {
 }
 
 /// The next fsync reports a lost change, and only that one, although a reload has cleared the alarm
-/// and raftd has restarted.
+/// and raftd has restarted.  A syncfs before it reports the loss too.
 fn reload_after_loss() {
     let (cluster, node, mount, ino) = lose_change_and_reload();
     for expected in [Err(Error::Fs(FsError::Io)), Ok(())] {
         cluster.retry("restart", || node.command(CtlReq::Restart));
         sleep(secs(2));
-        let synced = call_mount(&mount, FsOp::Fsync { ino }).map(drop);
-        if synced != expected {
-            fail!("loss: fsync: {synced:?}, not {expected:?}");
+        for op in [FsOp::Syncfs, FsOp::Fsync { ino }] {
+            let synced = call_mount(&mount, op.clone()).map(drop);
+            if synced != expected {
+                fail!("loss: {op:?}: {synced:?}, not {expected:?}");
+            }
         }
     }
     cluster.finish();
@@ -336,6 +338,7 @@ fn read_before_new_version() {
             append: false,
             kill_priv: KillPriv::No,
             sync: true,
+            mask: None,
         };
         call(&cluster, 1, write, vec![n; len as usize]).expect("write");
     }
@@ -412,6 +415,7 @@ fn dfsctl_writes_during_stop() {
         append: false,
         kill_priv: KillPriv::No,
         sync: false,
+        mask: None,
     };
     for _ in 0..10 {
         let host = follower.host.clone();

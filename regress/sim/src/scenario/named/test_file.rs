@@ -129,6 +129,7 @@ impl<'a> TestFile<'a> {
             append: false,
             kill_priv: KillPriv::No,
             sync: true,
+            mask: None,
         };
         call(self.cluster, host, op, data).map(drop)
     }
