@@ -126,6 +126,11 @@ pub enum FusedToRaftd {
     Drained { number: u64 },
     /// Up to FENCED_MAX holders whose changes are refused.  Precedes each Latencies.
     Fenced(Vec<FencedHolder>),
+    /// The kernel has begun to write a shared mapping back.  The file had the data version
+    /// `opened_at` when this mount opened it.
+    WroteBack { ino: InodeNo, opened_at: u64 },
+    /// The last handle of a file that `WroteBack` has named is closed.
+    MappingClosed { ino: InodeNo },
 }
 
 /// A process that has lost its lock on `ino`, and whose descriptor is still open.
@@ -651,6 +656,8 @@ message!(FusedToRaftd, 5, {
     FusedToRaftd::Recalled { .. } => "IMSG_FS_RECALLED",
     FusedToRaftd::Drained { .. } => "IMSG_FS_DRAINED",
     FusedToRaftd::Fenced(..) => "IMSG_FENCED",
+    FusedToRaftd::WroteBack { .. } => "IMSG_FS_WROTE_BACK",
+    FusedToRaftd::MappingClosed { .. } => "IMSG_FS_MAPPING_CLOSED",
 }, bulk: FusedToRaftd::Req { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. }
    | FusedToRaftd::Retry { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. } => *len as usize);
 

@@ -16,14 +16,15 @@
 //! files.  `W` is the type of the callbacks that wait for pending mutations.
 
 mod backing;
+mod mappable;
 mod saved;
 
+use self::mappable::Mappable;
 use super::Outdated;
 use super::access::Access;
 use super::backing::Backing;
 use super::invalidate::{Invalidations, NO_NAME};
 use super::kernel_cache::KernelCache;
-use super::page_versions::PageVersions;
 use super::pending::Pending;
 use super::readahead::{FillId, READAHEAD_INODES_MAX, ReadPlan, Readahead};
 use super::saved::{Fact, Saved};
@@ -49,17 +50,6 @@ const PRUNE_PER_INODE: usize = 2;
 const PRUNE_BATCH_MIN: usize = 256;
 /// A user ID that no user can have; see chown(2).
 const INVALID_UID: u32 = u32::MAX;
-
-/// The state of a file whose pages a mapping may change.
-pub struct Mappable<W> {
-    pub pages: PageVersions,
-    /// The writebacks that the kernel has sent, and that are not answered yet.
-    pub writebacks: Pending<W>,
-    /// The number of unlocks and seeks that have the kernel write its pages back.
-    pub flushes: u32,
-    /// A task waits to advance the base of `pages`.
-    pub is_advancing: bool,
-}
 
 /// The state that an inode needs only while it is open or has pending mutations.
 pub struct Active<W> {
@@ -340,41 +330,6 @@ impl<W> Inode<W> {
         self.record_unsent(attr, index)
     }
 
-    /// Records the data version after a change through this mount.
-    pub fn note_local_version(&mut self, version: u64) {
-        self.version = Some(version);
-        self.newest_version = self.newest_version.max(version);
-        if let Some(file) = self.mappable() {
-            file.pages.note_local_change(version);
-        }
-    }
-
-    /// Records the data version after a remote change.
-    pub fn note_remote_version(&mut self, version: u64) {
-        self.newest_version = self.newest_version.max(version);
-        if let Some(file) = self.mappable() {
-            file.pages.note_remote_change(version);
-        }
-    }
-
-    pub fn mappable(&mut self) -> Option<&mut Mappable<W>> {
-        self.active.as_mut()?.mappable.as_deref_mut()
-    }
-
-    /// Records that the file may be mapped from now on, and that its pages have this `version`.
-    /// Does nothing if it may be mapped already.
-    pub fn allow_mapping(&mut self, version: Option<u64>) {
-        let ino = self.ino;
-        self.activate().mappable.get_or_insert_with(|| {
-            Box::new(Mappable {
-                pages: PageVersions::new(ino, version),
-                writebacks: Pending::default(),
-                flushes: 0,
-                is_advancing: false,
-            })
-        });
-    }
-
     /// Records the pending mutation `id` of the bytes in `range`, and drops fused's cached copies.
     pub fn begin_mutation(&mut self, id: ReqId, range: Range<u64>, outdated: Outdated) {
         self.clear_cache(outdated);
@@ -519,11 +474,6 @@ impl<W> Inodes<W> {
 
     pub fn kernel_cache(&mut self, ino: InodeNo) -> Option<&mut KernelCache> {
         self.get(ino).map(|inode| &mut inode.kernel_cache)
-    }
-
-    /// The state of `ino` if it may have a writable mapping.
-    pub fn mappable(&mut self, ino: InodeNo) -> Option<&mut Mappable<W>> {
-        self.get(ino)?.mappable()
     }
 
     pub fn has_pending(&mut self, ino: InodeNo) -> bool {

@@ -25,9 +25,11 @@
 //! locks, the later one has the higher number.
 
 mod expiry;
+mod mapping;
 
 pub use expiry::{has_lost, is_displaced, is_lapsed, lapsed_rivals, lost_files};
 pub(super) use expiry::{is_fenced, may_be_displaced};
+pub use mapping::protects_mapping;
 
 use super::effects::{Change, Reply};
 use super::error::OpResult;

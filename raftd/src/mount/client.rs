@@ -131,6 +131,8 @@ impl Client {
             FusedToRaftd::Retried => self.end_retries(),
             FusedToRaftd::Drained { number } => self.on_drained(number),
             FusedToRaftd::Fenced(holders) => self.set_fenced(holders),
+            FusedToRaftd::WroteBack { ino, opened_at } => self.note_writeback(ino, opened_at),
+            FusedToRaftd::MappingClosed { ino } => self.note_mapping_closed(ino),
             FusedToRaftd::Invalidated { number } => {
                 self.invalidated
                     .send_modify(|last| *last = number.max(*last));

@@ -38,6 +38,7 @@
 //! | `absence` | unlinked files while this node is stopped or stalled |
 //! | `write`, `multi_entry` | mutations; those that take several log entries |
 //! | `writeback` | the remote changes that the writeback of a mapping must not undo |
+//! | `mapping_conflicts` | files that two mounts change through mappings, without write locks |
 //! | `group` | the group of a new inode |
 //! | `copy` | mutations that need copies of extents for a snapshot |
 //! | `snapshot` | reads of snapshots, for the snapshot mount and for dfsctl |
@@ -77,6 +78,7 @@ mod live;
 mod load;
 mod lock;
 mod low_space;
+mod mapping_conflicts;
 mod multi_entry;
 mod open;
 mod orphan;
@@ -95,6 +97,7 @@ mod write;
 mod writeback;
 
 use self::guard_recalls::GuardRecalls;
+use self::mapping_conflicts::MappingConflicts;
 use self::prospect::Prospect;
 use crate::env::clock::Instant;
 use crate::env::task::spawn;
@@ -157,6 +160,7 @@ pub struct Mounts {
     pub applied: watch::Receiver<u64>,
     pub slow_log: SlowLog,
     pub guard_recalls: GuardRecalls,
+    pub mapping_conflicts: MappingConflicts,
     started: Instant,
     prospect: watch::Sender<Prospect>,
     table: RwLock<BTreeMap<MountId, Arc<Client>>>,
@@ -271,6 +275,8 @@ struct OpenCount {
     confirmed: bool,
     /// fused has not been sent a descriptor of the backing file.
     lacks_backing: bool,
+    /// A mapping has been written back without a write lock, and the file is still open.
+    has_unlocked_writeback: bool,
 }
 
 impl Mounts {
@@ -298,6 +304,7 @@ impl Mounts {
             applied,
             slow_log: SlowLog::default(),
             guard_recalls: GuardRecalls::default(),
+            mapping_conflicts: MappingConflicts::default(),
             started: Instant::now(),
             prospect: watch::Sender::new(Prospect::Quorum),
             table: RwLock::new(BTreeMap::new()),

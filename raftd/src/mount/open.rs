@@ -238,6 +238,7 @@ impl Client {
                     count,
                     confirmed: true,
                     lacks_backing: false,
+                    has_unlocked_writeback: false,
                 }
             });
         }

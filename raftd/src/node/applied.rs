@@ -73,6 +73,9 @@ pub(super) fn apply_callback(
         if let Some(mounts) = mounts.get().filter(|_| index > replayed_upto) {
             let from = mounts.proposer.client_of(&entry);
             mounts.handle_changes(&entry, from);
+            for writeback in &entry.unlocked_writebacks {
+                mounts.note_unlocked_writeback(writeback);
+            }
             hooks.applied(&entry.changes, from.is_some());
             mounts.proposer.applied(&entry);
             // A grant must follow the replies to the previous holder's writes in the same entry.

@@ -32,6 +32,7 @@
 //! | `member_problems` | a node that is not a member, or not current |
 //! | `directories` | full quotas, and the remains of interrupted commands |
 //! | `lock_problems` | locks that block other mounts |
+//! | `mapping_problems` | files that several mounts change through mappings |
 //! | `paths` | finds the paths of inodes |
 //! | `privacy` | hiding file names from users other than root |
 //! | `survey` | the reports of all members, and the problems of the cluster |
@@ -50,6 +51,7 @@ mod free_space;
 mod hooks;
 mod lock_client;
 mod lock_problems;
+mod mapping_problems;
 mod margin;
 mod member_problems;
 mod metrics;
@@ -135,10 +137,12 @@ impl Node {
     }
 
     /// Applies a reloaded configuration; the parent has already refused changes that need a
-    /// restart.  A reload also dismisses the alarms about lost changes and dropped snapshots.
+    /// restart.  A reload also dismisses the alarms about lost changes and dropped snapshots, and
+    /// the conflicts of mappings.
     pub fn reconf(&self, mut conf: Conf) {
         self.consensus.peers.reconf(&conf.peers);
         self.mounts.clear_loss_alarm();
+        self.mounts.mapping_conflicts.dismiss();
         self.dismiss_drops();
         self.mounts.slow_log.set_limit(conf.log_slow);
         let me = &self.consensus.peers.me;

@@ -131,6 +131,9 @@ async fn route(
         }
         PeerMsg::Members => PeerMsg::MembersRep(membership::current_members(&node.consensus)),
         PeerMsg::Overview => node.own_overview(),
+        PeerMsg::MappingConflicts => {
+            PeerMsg::MappingConflictsRep(node.mounts.mapping_conflicts.list())
+        }
         PeerMsg::ResyncStatus => PeerMsg::ResyncStatusRep(node.show_local_resync()),
         PeerMsg::SnapshotRequest { .. }
         | PeerMsg::Fetch(_)
@@ -189,6 +192,7 @@ async fn route(
         | PeerMsg::ReportRep(_)
         | PeerMsg::Load(_)
         | PeerMsg::MarginRep(_)
+        | PeerMsg::MappingConflictsRep(_)
         | PeerMsg::OverviewRep { .. }
         | PeerMsg::EarlyCommit { .. }
         | PeerMsg::VerifyRep(_)

@@ -65,14 +65,16 @@ impl Node {
     /// The records of dfsctl health: each member, then all problems, the most severe first, then
     /// the figures of the snapshots.
     pub async fn show_health(self: &Arc<Self>, is_root: bool) -> Vec<CtlRep> {
-        let ((members, own), directories, locks) = tokio::join!(
+        let ((members, own), directories, locks, mappings) = tokio::join!(
             self.survey(true),
             self.directory_problems(is_root),
-            self.lock_problems(is_root)
+            self.lock_problems(is_root),
+            self.mapping_problems(is_root)
         );
         let mut problems = own.file_system;
         problems.extend(directories);
         problems.extend(locks);
+        problems.extend(mappings);
         let config = self.consensus.metrics().membership_config;
         problems.extend(find_problems(
             self.consensus.id(),

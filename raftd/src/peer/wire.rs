@@ -234,6 +234,18 @@ pub enum PeerMsg {
         from: Vote,
         last: LogId,
     },
+    /// Since version 20: asks for the files that the receiver's mounts and others change through
+    /// mappings (mount/mapping_conflicts.rs).
+    MappingConflicts,
+    MappingConflictsRep(Vec<(InodeNo, MappingWriter)>),
+}
+
+/// A mount that changes a file through a shared mapping.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct MappingWriter {
+    pub node: NodeId,
+    /// The mount point, which only that node knows.
+    pub point: Option<String>,
 }
 
 /// A read lease for all but `except`, which holds once `index` is applied.

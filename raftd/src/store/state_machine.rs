@@ -39,14 +39,14 @@ use crate::env::clock::Instant;
 use crate::env::task::block_in_place;
 use crate::env::tuning::orders_allocation;
 use crate::fs::batch::Step;
-use crate::fs::op::{Op, Origin};
+use crate::fs::op::{Command, Op, Origin};
 use crate::fs::payload::Payload;
 use crate::fs::{self, Change, DataOp, Verdict, capacity, superblock};
 use crate::meta::{self, MetaError, View};
 use crate::metrics::APPLY;
 use crate::util::invalid;
 use common::fatal;
-use common::fs::{BLOCK, FallocateMode, NodeId, Time};
+use common::fs::{BLOCK, FallocateMode, InodeNo, NodeId, Time};
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftLogStorage, RaftStateMachine, Snapshot, SnapshotMeta};
 use openraft::{OptionalSend, RaftLogReader, RaftSnapshotBuilder};
@@ -76,6 +76,38 @@ pub struct Applied {
     /// See `Op::is_self_contained`.
     pub is_self_contained: bool,
     pub payload_len: u32,
+    pub unlocked_writebacks: Vec<UnlockedWriteback>,
+}
+
+/// The writeback of a mapping by a node that has no write lock on the file.
+#[derive(Clone, Copy, Debug)]
+pub struct UnlockedWriteback {
+    pub ino: InodeNo,
+    /// The data version that it has produced.
+    pub version: u64,
+    pub node: NodeId,
+    pub origin: Origin,
+}
+
+impl UnlockedWriteback {
+    /// Examines `cmd`, which has just been applied with these `changes`.  That cannot wait for the
+    /// end of the entry, whose next operation may be the unlock.  Unreadable records give None.
+    fn of(store: &Store, cmd: &Command, changes: &[Change]) -> Option<UnlockedWriteback> {
+        let origin = cmd.op.mask().and(cmd.origin)?;
+        let (ino, version) = changes.iter().find_map(|change| match *change {
+            Change::Inode { ino, data, version } => data.and(Some((ino, version))),
+            _ => None,
+        })?;
+        let v = store.meta.read();
+        let is_locked = fs::lock::protects_mapping(&v, ino, origin.session).ok()?;
+        let node = fs::session::session(&v, origin.session).ok()??.node;
+        (!is_locked).then_some(UnlockedWriteback {
+            ino,
+            version,
+            node,
+            origin,
+        })
+    }
 }
 
 /// Receives the outcome of each entry.  It must never block.
@@ -271,6 +303,8 @@ impl Applier {
             {
                 applied.opened = Some((*node, *nonce));
             }
+            let writeback = UnlockedWriteback::of(&self.store, &step.0, &changes);
+            applied.unlocked_writebacks.extend(writeback);
             applied.verdicts.push(verdict);
             applied.changes.extend(changes);
         }

@@ -30,7 +30,7 @@ use crate::state::backing::Backing;
 use crate::state::handle::Handle;
 use crate::util::lock;
 use common::fs::{Attr, Cred, Fh, FsError, InodeNo};
-use common::msg::{FsOp, FsRep, LookedUp};
+use common::msg::{FsOp, FsRep, FusedToRaftd, LookedUp};
 use common::sys::file::O_DIRECT;
 use nix::errno::Errno;
 use std::time::{Duration, Instant};
@@ -381,15 +381,20 @@ impl Ops {
             return;
         };
         if state.handles.close(fh).is_some() {
+            let mut ends_mapping = false;
             if let Some(active) = state.inodes.if_active(ino) {
                 active.opens = active.opens.saturating_sub(1);
                 if active.opens == 0 {
+                    ends_mapping = active.mappable.as_ref().is_some_and(|it| it.is_reported);
                     state.data.appends.note_release(ino);
                     state.locks.unwritten.remove(ino, 0..u64::MAX);
                 }
             }
             state.inodes.drop_if_unused(ino);
             self.unlock_handle(state, ino, fh);
+            if ends_mapping {
+                self.control.send(&FusedToRaftd::MappingClosed { ino });
+            }
             self.release_inode(ino);
         }
     }

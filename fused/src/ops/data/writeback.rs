@@ -42,7 +42,7 @@ use crate::ops::{FilePos, Ops, Reply, State, Ticket, Wake};
 use crate::util::lock;
 use common::fs::{Cred, FsError, InodeNo};
 use common::mask::ByteMask;
-use common::msg::{FsOp, FsRep};
+use common::msg::{FsOp, FsRep, FusedToRaftd};
 use nix::errno::Errno;
 use std::ops::Range;
 use std::sync::Arc;
@@ -86,11 +86,19 @@ impl Ops {
         state.data.last_writeback.0 += 1;
         let id = state.data.last_writeback;
         let mut parts = Parts::new();
+        let mut opened_at = None;
         if let Some(file) = state.inodes.mappable(ino) {
             file.writebacks.begin(id, range.clone());
             if !is_index {
                 parts = file.pages.split(range);
+                file.is_reported = true;
+                opened_at = Some(file.opened_at);
             }
+        }
+        drop(state);
+        if let Some(opened_at) = opened_at {
+            self.control
+                .send(&FusedToRaftd::WroteBack { ino, opened_at });
         }
         let ops = self.clone();
         let reply = move |result: Result<u32, Errno>| {
