@@ -219,12 +219,12 @@ ctl("start", "2", "3")
 ctl("wait", "1", "2", "3")
 for m in (A, B, C):
     eventually(lambda: piece(f"{m}/refused", 3) == b"old", m)
-ctypes.memset(page + 1, ord("n"), 1)
-same(msync(), 0, "msync")
+same(libc.write(os.pipe()[1], ctypes.c_void_p(page), 3), -1, "the mapping has gone back")
 same(libc.munmap(page, PAGE), 0, "munmap")
-os.close(keep)
+fails(errno.EIO, os.close, keep)
+same(mapped(path, lambda page: libc.msync(page, PAGE, 4)), 0, "msync")
 for m in (A, B, C):
-    same(piece(f"{m}/refused", 3), b"ond", m)
+    same(piece(f"{m}/refused", 3), b"mld", m)
 EOF
 must_trees_equal .
 grep -il panicked "$CLUSTER"/n*/log && fail "a panic in the log"

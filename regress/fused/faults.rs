@@ -73,8 +73,8 @@ fn a_failed_part_of_a_write_is_reported() {
         set_flags(&f, if is_direct { O_DIRECT } else { OFlag::empty() });
         m.raftd.set_mode(Mode::Refuse(FsError::NoSpace));
         let written = f.write_at(bytes, offset);
-        // The other handle has no error to report, but waits for all parts.
-        other.sync_all().unwrap();
+        // This waits for all parts, and leaves the error of the writing handle alone.
+        assert_eq!(errno(other.sync_all()), Errno::ENOSPC);
         m.raftd.set_mode(Mode::Apply);
         let n = written.as_ref().map_or(0, |n| *n);
         let results = [

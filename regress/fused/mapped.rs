@@ -317,13 +317,11 @@ report('dirty')";
     mapper.end();
 }
 
-/// The writeback that times out makes the descriptor of `kept` fail, but its lock is still held.
+/// The write that is lost without a lease makes the descriptor of `kept` fail, but its lock is still
+/// held.
 #[test]
 fn a_fence_covers_a_mapping_whose_descriptor_has_failed() {
-    let Some(m) = mount(Options {
-        timeout: Duration::from_secs(2),
-        ..Options::default()
-    }) else {
+    let Some(m) = mount(Options::default()) else {
         return;
     };
     m.raftd.create("lost", b"");
@@ -333,21 +331,26 @@ lost, kept = (os.open(name, os.O_RDWR) for name in ('lost', 'kept'))
 fcntl.flock(lost, fcntl.LOCK_EX)
 fcntl.flock(kept, fcntl.LOCK_EX)
 page = map_file(kept, 3)
-def store():
-    ctypes.memmove(page, b'new', 3)
-    report('dirty')
-    report(libc.msync(page, 3, 4))
-store()
+report('locked')
+os.pwrite(kept, b'lost', 0)
+report('written')
+report(libc.fsync(kept))
 # Another mapping brings the page back.
 reader = mmap.mmap(os.open('kept', os.O_RDONLY), 3, prot=mmap.PROT_READ)
 reader[0]
-store()";
+ctypes.memmove(page, b'new', 3)
+report('dirty')
+report(libc.msync(page, 3, 4))";
     let Some(mut holder) = Script::start(&m, script) else {
         return;
     };
-    holder.expect("dirty");
+    holder.expect("locked");
+    m.raftd.set_mode(Mode::Hold);
+    holder.resume();
+    holder.expect("written");
+    m.raftd.wait_held(1);
     m.raftd.grant_lock_lease(Duration::ZERO);
-    m.raftd.hang();
+    m.raftd.refuse_held(FsError::Io);
     holder.resume();
     holder.expect("-1");
     m.raftd.lose_lock("lost");

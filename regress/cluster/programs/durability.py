@@ -104,8 +104,11 @@ class Load:
             retry(lambda mount=mount: put(f"{mount}/probe", b"x") is None, f"write on {mount} after the faults")
         for checkpointer in self.checkpointers:
             if checkpointer.opened:
-                # A loss is reported once.  Only a failed writeback makes a descriptor fail for good.
-                if all(checkpointer.call("fsync")[0].error for _ in range(3)) and not checkpointer.file.is_mapped:
+                # A loss is reported once.  A descriptor fails for good only after a failed writeback,
+                # or after a loss without a lock lease, which a full quota does not cause.
+                faults = {it.name for it in self.history.events if it.worker is None and it.node == checkpointer.node}
+                may_fail = checkpointer.file.is_mapped or faults - {"full_quota"}
+                if all(checkpointer.call("fsync")[0].error for _ in range(3)) and not may_fail:
                     self.still_failing.append(checkpointer.file.path(checkpointer.node))
                 checkpointer.leave()
         last = self.workers[:len(NODES)]

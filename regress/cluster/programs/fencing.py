@@ -210,19 +210,38 @@ class Program(Locker):
         super().open(path, flags)
 
     def do_prepare(self, directory):
-        """A thread opens the file, and has exited when the file is used."""
         os.mkdir(directory)
         self.directory = directory
-        with ThreadPoolExecutor(1) as pool:
-            self.data = pool.submit(os.open, f"{directory}/data", os.O_RDWR | os.O_CREAT).result()
-        os.write(self.data, b"first")
-        self.mapping = mmap.mmap(self.data, 0)
+        for name in "data", "unsynced":
+            put(f"{directory}/{name}", b"first")
+        self.map_files()
         os.mkdir(f"{directory}/dir")
         for name in "removed", "renamed":
             put(f"{directory}/{name}", b"first")
 
+    def map_files(self):
+        """A thread opens the files, and has exited when they are used."""
+        with ThreadPoolExecutor(1) as pool:
+            self.data, self.unsynced = (pool.submit(os.open, f"{self.directory}/{name}", os.O_RDWR).result()
+                                        for name in ("data", "unsynced"))
+        self.mapping, self.unsynced_mapping = mmap.mmap(self.data, 0), mmap.mmap(self.unsynced, 0)
+
     def do_store(self, text):
-        self.mapping[:] = text.encode()
+        for mapping in self.mapping, self.unsynced_mapping:
+            mapping[:] = text.encode()
+
+    def do_load(self):
+        """A system call gets EFAULT where the program itself would get SIGBUS."""
+        _, pipe = os.pipe()
+        results = {self.attempt(os.write, pipe, it) for it in (self.mapping, self.unsynced_mapping)}
+        return b" ".join(sorted(results)).decode()
+
+    def do_map_again(self):
+        for mapping, fd in (self.mapping, self.data), (self.unsynced_mapping, self.unsynced):
+            mapping.close()
+            with contextlib.suppress(OSError):
+                os.close(fd)
+        self.map_files()
 
     def do_msync(self):
         self.mapping.flush()
@@ -259,6 +278,7 @@ class Program(Locker):
         child = os.fork()
         if child == 0:
             self.mapping.close()
+            self.unsynced_mapping.close()
             os.closerange(0, self.fd)
             os.closerange(self.fd + 1, 1024)
             signal.pause()
@@ -321,7 +341,6 @@ def a_running_holder_is_fenced_until_it_closes():
         process.must("changes", want="EIO")
         process.must("store", "stale")
         process.must("msync", want="EIO")
-        process.must("store", "stale")
         same((sorted(os.listdir(f"{B}/{name}")), get(f"{B}/{name}/data")), before, name)
     fenced["flock"].must("dup", want="EIO")
     fenced["flock"].must("append", "more", want="EIO")
@@ -339,8 +358,9 @@ def a_running_holder_is_fenced_until_it_closes():
     for process in *fenced.values(), leader:
         process.must("close_and_create")
     for name, process in {**fenced, "worker": worker}.items():
-        process.do("msync")
-        same(get(f"{B}/{name}/data"), b"first", name)
+        process.must("load", want="EFAULT")
+        process.must("map_again")
+        same([get(f"{B}/{name}/{it}") for it in ("data", "unsynced")], [b"first"] * 2, name)
         process.must("store", "fresh")
         process.must("msync")
         process.must("changes")
