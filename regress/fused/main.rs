@@ -44,6 +44,7 @@ mod openbsd_append;
 mod posix;
 mod raftd;
 mod read_lease;
+mod script;
 mod sysctl_lock;
 mod takeover;
 mod vnode;

@@ -12,68 +12,15 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Files that are both locked and mapped.  Python maps them, because that is unsafe in Rust.
+//! Shared mappings, with and without locks.
 
 #![forbid(unsafe_code)]
 
 use crate::raftd::Mode;
-use crate::{Mount, Options, mount, start, wait_until};
+use crate::script::Script;
+use crate::{Options, mount, wait_until};
 use common::fs::FsError;
-use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
-
-/// Unlike the module mmap, `map_file` does not ask for the size of the file.
-const PRELUDE: &str = "
-import ctypes, fcntl, mmap, os, time
-libc = ctypes.CDLL(None)
-libc.mmap.restype = ctypes.c_void_p
-def map_file(fd, size):
-    access = mmap.PROT_READ | mmap.PROT_WRITE
-    at = libc.mmap(None, ctypes.c_size_t(size), access, mmap.MAP_SHARED, fd, ctypes.c_long(0))
-    return ctypes.c_void_p(at)
-def report(result):
-    print(result, flush=True)
-    input()
-";
-
-/// A Python script that runs in the root of a mount, and stops at each `report`.
-struct Script {
-    child: Child,
-    reports: BufReader<ChildStdout>,
-}
-
-impl Script {
-    fn start(m: &Mount, script: &str) -> Option<Script> {
-        let root = m.path("");
-        let program = format!("{PRELUDE}os.chdir({root:?})\n{script}");
-        let mut python = Command::new("python3");
-        python.args(["-c", &program]);
-        let Ok(mut child) = start(python.stdin(Stdio::piped()).stdout(Stdio::piped())) else {
-            println!("SKIPPED: no python3");
-            return None;
-        };
-        let reports = BufReader::new(child.stdout.take().unwrap());
-        Some(Script { child, reports })
-    }
-
-    fn resume(&mut self) {
-        writeln!(self.child.stdin.as_ref().unwrap()).unwrap();
-    }
-
-    #[track_caller]
-    fn expect(&mut self, report: &str) {
-        let mut line = String::new();
-        self.reports.read_line(&mut line).unwrap();
-        assert!(!line.is_empty(), "{}", self.child.wait().unwrap());
-        assert_eq!(line.trim_end(), report);
-    }
-
-    fn end(mut self) {
-        self.resume();
-        assert!(self.child.wait().unwrap().success());
-    }
-}
 
 /// Linux discards the reply to a GETATTR that an invalidation has overtaken, yet fstat(2) returns it.
 #[test]
@@ -272,6 +219,45 @@ for stored in (b'a', b'b'):
     m.raftd.refuse_held(FsError::Quota);
     holder.expect("failed");
     assert_eq!(stored(), PAGES);
+    holder.end();
+}
+
+/// On a `strict` mount, the kernel's writeback waits for its commit.
+#[test]
+fn an_unlock_that_is_repeated_after_a_signal_still_reports_a_loss() {
+    let Some(m) = mount(Options {
+        strict: true,
+        ..Options::default()
+    }) else {
+        return;
+    };
+    m.raftd.create("f", b"old");
+    let script = "
+import signal
+signal.signal(signal.SIGTERM, lambda *_: print('signal', flush=True))
+fd = os.open('f', os.O_RDWR)
+fcntl.lockf(fd, fcntl.LOCK_EX)
+page = map_file(fd, 3)
+# Linux before 6.6 cannot map it.
+report(libc.msync(page, 3, 4))
+ctypes.memmove(page, b'new', 3)
+try:
+    report(fcntl.lockf(fd, fcntl.LOCK_UN))
+except OSError:
+    report('failed')";
+    let Some(mut holder) = Script::start(&m, script) else {
+        return;
+    };
+    if holder.next_report() != "0" {
+        return println!("SKIPPED: no shared mappings on a strict mount");
+    }
+    m.raftd.set_mode(Mode::Hold);
+    holder.resume();
+    m.raftd.wait_held(1);
+    holder.terminate();
+    holder.expect("signal");
+    m.raftd.refuse_held(FsError::Quota);
+    holder.expect("failed");
     holder.end();
 }
 

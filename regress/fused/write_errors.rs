@@ -19,6 +19,7 @@
 use crate::client::{Client, fails};
 use crate::kernel::{INIT, Op, message, u32_at, u32s, u64_at, u64s};
 use crate::raftd::Mode;
+use crate::script::Script;
 use crate::{Options, mount, openbsd, scenarios, unmounted, wait_until};
 use common::fs::FsError;
 use nix::errno::Errno;
@@ -32,10 +33,12 @@ scenarios!(
     a_failed_write_does_not_clear_the_error,
 );
 
-const SUPERVISED: fn() -> Options = || Options {
-    is_supervised: true,
-    ..Options::default()
-};
+fn supervised() -> Options {
+    Options {
+        is_supervised: true,
+        ..Options::default()
+    }
+}
 
 /// Writes through `file`, and has raftd refuse that afterwards.
 fn lose_write<C: Client>(m: &C, file: &C::File) {
@@ -95,28 +98,37 @@ fn a_failed_write_does_not_clear_the_error(m: &impl Client) {
 
 #[test]
 fn errors_outlast_fused_on_linux() {
-    let Some(mut m) = mount(SUPERVISED()) else {
+    let Some(mut m) = mount(supervised()) else {
         return;
     };
     lose_write_and_close(&m);
     m.put("g", b"old").unwrap();
-    let [writer, told, untold] = [(); 3].map(|()| m.open("g", OFlag::O_RDWR, 0).unwrap());
-    lose_write(&m, &writer);
-    assert_eq!(fails(m.fsync(&told)), Errno::EDQUOT);
+    let script = "
+writer, told, untold = (os.open('g', os.O_RDWR) for _ in range(3))
+report(os.pwrite(writer, b'new', 0))
+report(libc.fsync(told))
+report([libc.fsync(fd) for fd in (told, untold, writer, untold, writer)])";
+    m.raftd.set_mode(Mode::Refuse(FsError::Quota));
+    let Some(mut program) = Script::start(&m, script) else {
+        return;
+    };
+    program.expect("3");
+    program.resume();
+    program.expect("-1");
+    m.raftd.set_mode(Mode::Apply);
     if !m.take_over() {
         return;
     }
-    assert_eq!(m.fsync(&told), Ok(()));
-    for want in [Err(Errno::EDQUOT), Ok(())] {
-        assert_eq!(m.fsync(&untold), want);
-        assert_eq!(m.fsync(&writer), want);
-        assert_eq!(sync_again(&m), want);
-    }
+    program.resume();
+    program.expect("[0, -1, -1, 0, 0]");
+    program.end();
+    assert_eq!(sync_again(&m), Err(Errno::EDQUOT));
+    assert_eq!(sync_again(&m), Ok(()));
 }
 
 #[test]
 fn errors_outlast_fused_on_openbsd() {
-    let Some(mut m) = openbsd(SUPERVISED()) else {
+    let Some(mut m) = openbsd(supervised()) else {
         return;
     };
     lose_write_and_close(&*m);
@@ -215,8 +227,9 @@ fn syncfs_waits_for_the_commit() {
     write();
     raftd.quorum(false);
     raftd.await_invalidations();
+    let asked = raftd.asked("syncfs");
     assert_eq!(syncfs(), Err(Errno::EIO));
-    assert_eq!(raftd.asked("syncfs"), 2);
+    assert_eq!(raftd.asked("syncfs"), asked);
     raftd.apply_held();
     wait_until("nothing is pending", || syncfs().is_ok());
 }

@@ -88,7 +88,8 @@ pub struct Handle {
     pub creator: Option<u32>,
     errors: HandleErrors,
     rollback: Option<Rollback>,
-    /// A lock taken through this handle was lost, so all I/O fails with EIO.
+    /// All I/O fails with EIO, because a lock taken through this handle was lost, or a write that it
+    /// relied on (ops/locks/loss.rs).
     lost_lock: bool,
     /// It has `lost_lock` because a writeback has failed, and may still have a mapping.
     lost_mapping: Option<Saved>,

@@ -16,9 +16,9 @@
 //! writeback leaves out what others have written since (ops/data/writeback.rs).
 //!
 //! A version that is too new would let a page undo a remote write, and one that is too old would
-//! drop a store to bytes that a remote write has changed before.  Most of the time one number, the
-//! *base*, serves for all pages.  After a remote change it stays behind until the outdated pages
-//! are gone, and the pages that are read meanwhile have versions of their own.
+//! discard a store to bytes that were written remotely before the page was read.  Most of the time
+//! one number, the *base*, serves for all pages.  After a remote change it stays behind until the
+//! outdated pages are gone, and the pages that are read meanwhile have versions of their own.
 
 use super::kernel_cache::PAGE;
 use super::saved::{Fact, Saved};
@@ -40,13 +40,13 @@ pub struct PageVersions {
     ino: InodeNo,
     /// fused has heard of all changes up to this version.
     known: u64,
-    /// `known` may have been predicted for a change that is lost (`ahead yes`).
+    /// `known` may be the version of a speculative change that was lost (`ahead yes`).
     is_in_doubt: bool,
     /// The last change that may have outdated a page.
     outdated_at: u64,
     /// None if a predecessor has not saved it.  Nothing is then left out of a page.
     base: Option<(u64, Saved)>,
-    /// `direct_writes` has some of the predecessor, whose end this process may never see.
+    /// `direct_writes` includes writes of the predecessor, whose completion may never be seen.
     has_inherited_writes: bool,
     reads: Vec<Access>,
     /// The direct writes of this mount, which cached pages miss as they miss remote ones.  Each has
@@ -98,7 +98,7 @@ impl PageVersions {
         }
     }
 
-    /// Records the version after a remote change.  raftd reports a predicted change again at its
+    /// Records the version after a remote change.  raftd reports a speculative change again at its
     /// commit, so a lower version counts only after `doubt`.
     pub fn note_remote_change(&mut self, version: u64) {
         if std::mem::take(&mut self.is_in_doubt) && version < self.known {
@@ -111,7 +111,7 @@ impl PageVersions {
         self.outdated_at = self.outdated_at.max(version);
     }
 
-    /// Records that predicted changes may have been lost.  raftd then sends the true version.
+    /// Records that speculative changes may have been lost.  raftd then sends the true version.
     pub fn doubt(&mut self) {
         self.is_in_doubt = true;
     }

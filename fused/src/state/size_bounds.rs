@@ -15,15 +15,16 @@
 //! Bounds on the size that Linux has for a file, which tell an append from other writes.
 //!
 //! A WRITE has the flags of its descriptor, so it has O_APPEND even if the call had RWF_NOAPPEND.
-//! Linux sends an append at the size that it has, so a WRITE at any other offset is none.  A
-//! mistake the other way would overwrite remote appends.  The bounds therefore widen before the
-//! kernel can adopt a size, and narrow only where its lock on the inode rules out a race.
+//! Linux sends an append at its cached file size, so a WRITE at any other offset is not an append.
+//! Mistaking an append for an ordinary write would overwrite remote appends.  The bounds therefore
+//! widen before the kernel can adopt a size, and narrow only where its lock on the inode rules out
+//! a race.
 
 #[derive(Debug)]
 pub struct SizeBounds {
     min: u64,
     max: u64,
-    /// A reply may lower the size at any time, even after a later write.
+    /// A reply may lower the kernel's size even after a later write, so writes no longer raise `min`.
     is_min_fixed: bool,
 }
 

@@ -41,7 +41,7 @@ impl Client {
         let end = end.filter(|_| len as usize <= MASKED_MAX);
         let bytes = offset..end.ok_or(FsError::Invalid)?;
         let applied = || inode::getattr(&self.mounts.store.meta().read(), ino).map_err(fs_error);
-        // fused's read may have seen predicted changes (`ahead yes`), which the history lacks.
+        // fused's read may have seen speculative changes (`ahead yes`), which the history lacks.
         let latest = inode::getattr(&self.mounts.view(), ino).map_err(fs_error)?;
         if !applied().is_ok_and(|attr| attr.data_version >= latest.data_version) {
             self.mounts.proposer.flush(deadline).await?;
@@ -81,7 +81,7 @@ impl Client {
     }
 
     /// Tells fused the data version of each open file as of log `index` or later: on a new
-    /// connection, which may have missed invalidations, and after predicted changes are lost.
+    /// connection, which may have missed invalidations, and after speculative changes are lost.
     pub(super) fn send_data_versions(&self, index: u64) {
         if self.conf.read_only {
             return;

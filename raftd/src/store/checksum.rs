@@ -34,7 +34,7 @@
 
 use super::Store;
 use super::damage::ExtentId;
-use super::data::Data;
+use super::data::{Data, blocks_of};
 use super::data_path::checksum_file;
 use crate::env::file::is_unreadable;
 use crate::fs::DataOp;
@@ -45,11 +45,9 @@ use crate::fs::snapshot::is_copy;
 use crate::meta::{BLOCK_CHECKSUMS, Meta, MetaError, View};
 use common::checksum::{self, BAD, UNKNOWN, UNVERIFIED, block_checksum};
 use common::fs::{BLOCK, InodeNo};
-use common::mask::ByteMask;
 use common::{log_warn, log_warnx};
 use std::borrow::Cow;
 use std::io;
-use std::ops::Range;
 
 pub(super) const SUM_LEN: usize = 4;
 
@@ -88,13 +86,6 @@ fn block_count(v: &View<'_>, ino: InodeNo) -> u64 {
 
 fn decode_sum(bytes: &[u8]) -> u32 {
     bytes.try_into().map_or(UNKNOWN, u32::from_be_bytes)
-}
-
-/// Divides the bytes of `mask`, which begins at `offset` in its file, at the ends of blocks.
-pub(super) fn blocks_of(offset: u64, mask: &ByteMask) -> impl Iterator<Item = Range<usize>> {
-    let end = offset + mask.covered() as u64;
-    let within = move |at: u64| (at.clamp(offset, end) - offset) as usize;
-    (offset / BLOCK..end.div_ceil(BLOCK)).map(move |n| within(n * BLOCK)..within((n + 1) * BLOCK))
 }
 
 /// The byte range that an operation changes, and the state of the partly overwritten blocks: those

@@ -28,12 +28,13 @@
 
 mod copy;
 mod ffs;
+mod masked;
 mod space;
 mod sync;
 
+pub(super) use self::masked::blocks_of;
 pub use self::sync::Unregistered;
 
-use super::checksum::blocks_of;
 use super::data_path::{CHECKSUM_SUFFIX, backing_path, checksum_file, dir_of};
 use super::indirect::{FileGuard, IndirectWrites};
 use crate::env::file::fs::{self, File, OpenOptions};
@@ -198,34 +199,6 @@ impl Data {
         let mut bytes = file::read_direct(&self.path(ino), offset, len)?;
         bytes.resize(len, 0);
         Ok(bytes)
-    }
-
-    /// If `op` is a masked write, returns the present bytes of its range with the selected ones of
-    /// `payload` in their places.  One write of those costs far less than one for each run.
-    pub(super) fn merge(&self, op: &DataOp, payload: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        let DataOp::Write {
-            ino,
-            offset,
-            mask: Some(ref mask),
-        } = *op
-        else {
-            return Ok(None);
-        };
-        let mut bytes = Vec::with_capacity(mask.covered());
-        for part in blocks_of(offset, mask) {
-            // A block that is overwritten whole has not been verified, and may be unreadable.
-            if !mask.contains(part.clone()) {
-                let at = offset + part.start as u64;
-                match self.read(ino, at, part.len()) {
-                    // As for any write, the checksums reveal a lost file.
-                    Err(e) if e.kind() == io::ErrorKind::NotFound => {}
-                    read => bytes.extend(read?),
-                }
-            }
-            bytes.resize(part.end, 0);
-        }
-        mask.copy(payload, &mut bytes);
-        Ok(Some(bytes))
     }
 
     /// Applies `op` to its backing file.  `old_size` is the inode's size before the entry.  A write

@@ -16,9 +16,10 @@
 //! made each.  With it, the writeback of a mapping leaves out what others have written since the
 //! kernel read the page (fused/src/ops/data/writeback.rs).
 //!
-//! The history is local to the node.  Like the journal, it is in memory that the parent holds,
-//! because the kernel's pages outlast raftd.  It consists of 64-bit words: a header, a ring of
-//! records, and a ring of masks.  After any change to this layout, `MAGIC` must change too.
+//! The history is local to the node.  Like raft/proposer/journal.rs, it is in shared memory that
+//! the parent holds, because the kernel's pages outlast raftd.  It consists of 64-bit words: a
+//! header, a ring of records, and a ring of masks.  After any change to this layout, `MAGIC` must
+//! change too.
 //!
 //! Each change raises its file's data version by one, so a missing record is noticed, whether it
 //! was overwritten or a resync has skipped its entry.  A replay only repeats records.
@@ -90,7 +91,7 @@ impl Written {
     }
 }
 
-/// The words of the history.  Its stores keep their order, so it is valid wherever raftd dies.
+/// The words of the history.  They are stored in order, so it is consistent if raftd dies.
 struct Rings(&'static [AtomicU64]);
 
 impl Rings {

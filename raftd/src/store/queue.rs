@@ -29,14 +29,14 @@
 //! A copy for a snapshot is made in the queue of its source, before the source changes.  Until it
 //! is done, everything else for that copy goes in the same queue.
 
+mod job;
+
+pub(super) use self::job::Job;
 use super::account::Account;
-use super::checksum::Edges;
-use super::reserves::Backlog;
 use crate::env::clock::{Instant, timeout};
 use crate::env::tuning::scaled;
 use crate::fs::DataOp;
-use crate::fs::file_limit::checksum_files;
-use crate::fs::payload::{Location, Payload};
+use crate::fs::payload::Location;
 use crate::fs::snapshot::is_copy;
 use crate::util::{Condvar, Mutex};
 use bytes::Bytes;
@@ -71,50 +71,6 @@ const ALL_PAYLOADS_MAX: u64 = 24 << 20;
 const MEMORY_MAX: u64 = 32 << 20;
 /// Apply waits while a queue delays a checkpoint and the metadata overlay is larger than this.
 const OVERLAY_MAX: u64 = 64 << 20;
-
-/// One change of a backing file.
-pub(super) struct Job {
-    /// The log entry, and the number of the operation within it.
-    pub index: u64,
-    pub step: usize,
-    pub op: DataOp,
-    /// The file's size before that operation; u64::MAX if it is not needed.
-    pub old_size: u64,
-    /// The data of a write.  If its bytes are `Nowhere`, they are looked up in the log.
-    pub payload: Payload,
-    /// The bytes that the metadata counts as used, and that this job has yet to allocate.
-    pub allocates: u64,
-    /// Kept from a failed attempt, which may have changed those blocks.
-    pub edges: Option<Box<Edges>>,
-}
-
-impl Job {
-    /// The space that the job has yet to take or free.
-    pub fn backlog(&self) -> Backlog {
-        let mut backlog = Backlog::default();
-        let len = u64::from(self.payload.len);
-        let new_files = |end| checksum_files(end).saturating_sub(checksum_files(self.old_size));
-        match self.op {
-            DataOp::Write { .. } => {
-                backlog.files = self.op.changed_range(len).map_or(0, |it| new_files(it.end));
-            }
-            DataOp::Spill { .. } => backlog.files = 1,
-            DataOp::Truncate { size, .. } => {
-                backlog.files = new_files(size);
-                backlog.cut = self.old_size.saturating_sub(size);
-            }
-            DataOp::Zero { len, .. } => backlog.cut = len,
-            DataOp::Reserve { .. } => backlog.preallocated = self.allocates,
-            DataOp::Copy { .. } => backlog.files = 2,
-            DataOp::Remove { .. } => backlog.removals = 1,
-        }
-        // The old size may be unknown, and sums must not overflow.
-        backlog.cut = backlog.cut.min(u32::MAX.into());
-        backlog.bytes = self.allocates;
-        backlog.overwritten = len.saturating_sub(self.allocates);
-        backlog
-    }
-}
 
 /// Totals over a set of jobs.
 #[derive(Clone, Copy, Default)]

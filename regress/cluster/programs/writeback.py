@@ -18,6 +18,7 @@ happens before a write lock is released and before a search for holes."""
 # setup: [ "$(uname -s)" = Linux ] || skip "needs Linux"
 # cluster_up 3
 # setup: mount_more 1 "$CLUSTER/n1/second"
+# setup: mount_more 1 "$CLUSTER/n1/ahead" "ahead yes"
 # time limit: 5 * LIMIT
 
 import contextlib
@@ -27,9 +28,22 @@ import mmap
 import os
 
 import restarts
-from nodes import CLUSTER, KERNEL, MOUNTS, A, B, C, check, eventually, get, processes, put, same
+from nodes import (
+    CLUSTER,
+    KERNEL,
+    MOUNTS,
+    A,
+    B,
+    C,
+    check,
+    eventually,
+    get,
+    processes,
+    put,
+    same,
+)
 
-SECOND = f"{CLUSTER}/n1/second"
+SECOND, AHEAD = f"{CLUSTER}/n1/second", f"{CLUSTER}/n1/ahead"
 INLINE, LARGE = 3000, 600_000
 names = (f"file{n}" for n in itertools.count())
 
@@ -141,6 +155,16 @@ def searches_for_holes():
             check(os.lseek(file.fileno(), 0, os.SEEK_HOLE) > 0, "a store is in a hole")
 
 
+def files_that_are_not_committed_yet():
+    os.mkdir(f"{AHEAD}/filling")
+    for n in range(100):
+        with open(f"{AHEAD}/filling/{n}", "w+b", buffering=0) as file:
+            file.write(b"--")
+            with mmap.mmap(file.fileno(), 0) as pages:
+                pages[0:1] = b"M"
+    same({get(f"{C}/filling/{n}") for n in range(100)}, {b"M-"})
+
+
 def restarts_with_dirty_pages():
     """Node 1 learns of the remote write only after the restart."""
     for restart in (restarts.restart, restarts.kill_raftd, restarts.kill_both):
@@ -165,6 +189,7 @@ truncations()
 interleaved_slots()
 releases_of_write_locks()
 searches_for_holes()
+files_that_are_not_committed_yet()
 # Older kernels do not repeat the requests of a killed fused.
 if KERNEL >= (6, 9):
     restarts_with_dirty_pages()

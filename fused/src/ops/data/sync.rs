@@ -102,8 +102,8 @@ impl Ops {
         }
     }
 
-    /// Handles FSYNC: waits until the file's changes are committed, and reports write errors.  A
-    /// call that a signal has ended leaves those for the next.
+    /// Handles FSYNC: waits until the file's changes are committed, and reports write errors.  If a
+    /// signal has interrupted the call, the errors stay for the next.
     pub fn fsync(&self, call: Call, cred: Cred, ino: InodeNo, fh: Fh, reply: Reply<()>) {
         let reply = self.track(call, CallKind::Repeatable, reply);
         self.request(cred, FsOp::Fsync { ino }, move |ops, response| {

@@ -28,8 +28,8 @@
 //!
 //! So if a mapping and another mount change the same byte without a lock, the other mount wins.
 //!
-//! fused sees neither mmap(2) nor a store.  It can make the kernel write dirty pages back only by
-//! having it drop all of them, which `store_mapped_changes` does for any file that could be mapped.
+//! fused sees neither mmap(2) nor a store.  It can force a writeback only by invalidating the cached
+//! pages, clean ones included, which `store_mapped_changes` does for any file that could be mapped.
 //!
 //! The kernel forgets a page whose writeback has failed, and would then read older data into the
 //! mapping.  So any such failure makes the file's open handles fail (locks/loss.rs).
@@ -48,8 +48,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The time for a device reader to get a writeback that the kernel has queued.  Before Linux 6.16,
-/// that has a copy of the page, and so can follow the invalidation that drops the page.
+/// How long a queued writeback may take to reach fused.  Before Linux 6.16 it carries a copy of the
+/// page, so it can arrive after the invalidation that drops the page.
 const WRITEBACK_DELAY_MAX: Duration = Duration::from_millis(100);
 
 /// The byte ranges into which a writeback is divided, each with the version of its pages.
@@ -126,8 +126,8 @@ impl Ops {
         self.invalidate_inode(ino, Some(0));
     }
 
-    /// Handles a failed WRITE that the kernel has not marked as a writeback.  Without an open handle
-    /// it is one all the same, on OpenBSD, whose kernel may discard the error.
+    /// Handles a failed WRITE that the kernel has not marked as a writeback.  If its handle is not
+    /// open, it is a writeback from OpenBSD, whose kernel may discard the error.
     pub fn note_failed_write(&self, at: FilePos) {
         let handles = &mut lock(&self.state).handles;
         if handles.get(at.fh).is_none_or(|handle| handle.ino != at.ino) {
@@ -182,7 +182,7 @@ impl Ops {
         self.after_pending(at.ino, Some(range), Box::new(read));
     }
 
-    /// Finds the bytes in which the pages differ from the `stored` data through no remote write.
+    /// Finds the bytes that differ from the `stored` data, excluding those of remote writes.
     /// raftd is asked after the read, so that it reports every change that the read has seen.
     fn exclude_remote_bytes(&self, merge: Merge, stored: Vec<u8>) {
         let FilePos { ino, offset, .. } = merge.write.at;
@@ -206,7 +206,8 @@ impl Ops {
         });
     }
 
-    /// Sends the masked write of the `changed` bytes, apart from those of missed direct writes.
+    /// Sends the masked write of the `changed` bytes, excluding those that this mount's direct
+    /// writes have changed since the pages were read.
     fn store_changed_bytes(&self, merge: Merge, mut stored: Vec<u8>, mut changed: ByteMask) {
         let at = merge.write.at;
         let mut state = lock(&self.state);
@@ -240,8 +241,8 @@ impl Ops {
         }
     }
 
-    /// After a pause, records that the pages from before version `dropped` are gone.  While the file
-    /// has later changes, then waits for their invalidations, and repeats that.
+    /// After `WRITEBACK_DELAY_MAX`, records that no page older than version `dropped` is left.  If
+    /// the file has changed since, waits for those invalidations and repeats.
     fn advance_pages_later(&self, state: &mut State, ino: InodeNo, dropped: Option<u64>) {
         let pause = Ticket::until(Instant::now() + WRITEBACK_DELAY_MAX);
         self.defer_reply(state, pause, move |ops, _| {

@@ -20,9 +20,10 @@
 //! | Call | Fails |
 //! | --- | --- |
 //! | fsync | once on each handle that was open, and on those opened before any fsync has failed |
-//! | write, close | on the handle that wrote, until its fsync has failed; a write only once |
+//! | write | on the handle that wrote, normally once (`write_error`) |
+//! | close | on the handle that wrote, until its fsync has failed; on OpenBSD once |
 //! | release of a write lock | once on each handle that was open, unless its fsync has failed |
-//! | syncfs | once, which may be for a sync(2) that ignores the error |
+//! | syncfs | once for the mount; a sync(2) consumes the error without reporting it |
 //!
 //! OpenBSD shares a handle among all descriptors of one access mode.  To reach each of them, its
 //! fsync fails until it is closed.
@@ -91,7 +92,7 @@ impl HandleErrors {
 }
 
 impl Handles {
-    /// Stores the error of a write to `ino` that was already acknowledged through `fh`.  If that
+    /// Stores the error of an acknowledged write to `ino` through `writer`.  If that
     /// handle is unknown or closed, all writable ones count as the writer.
     pub fn fail(&mut self, ino: InodeNo, writer: Option<Fh>, error: FsError) {
         self.fail_file(ino, error);
@@ -107,7 +108,8 @@ impl Handles {
         }
     }
 
-    /// Has fsync(2) fail on the handles of `ino` that are opened from now on, until one has.
+    /// Has fsync(2) fail on the handles of `ino` that are opened from now on, until an fsync has
+    /// reported the error.
     pub fn fail_file(&mut self, ino: InodeNo, error: FsError) {
         self.unreported_by_syncfs.get_or_insert(error);
         self.unreported.entry(ino).or_insert_with(|| {
@@ -164,7 +166,7 @@ impl Handles {
         handles.find_map(|handle| handle.errors.untold())
     }
 
-    /// Takes the error for an FSYNC of `fh`.  The EIO of a lost lock is never cleared.
+    /// Takes the error for an FSYNC of `fh`.  The EIO of `lost_lock` is never cleared.
     pub fn take_fsync_error(&mut self, fh: Fh, mode: CacheMode) -> Option<Report> {
         let handle = self.table.get_mut(&fh)?;
         let stored = handle.errors.for_fsync.as_ref().map(|it| it.error);
