@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! A write that is lost after write(2) has returned: who is told, and what does not clear that.
+//! Writes that are lost after write(2) has returned: which calls fail, and what keeps the error.
 
 #![forbid(unsafe_code)]
 

@@ -45,7 +45,7 @@ pub struct Checksums {
     values: Vec<u32>,
     /// The file size at the snapshot.  The backing file may hold uncommitted data beyond it.
     size: u64,
-    /// The data version at the snapshot, or 0 if fused had heard of that version already.
+    /// The data version at the snapshot, or 0 if fused had already been notified of it.
     pub version: u64,
     /// The inode has changed since, and may now be longer than the backing file.
     is_stale: bool,

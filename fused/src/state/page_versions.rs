@@ -38,7 +38,7 @@ struct Access {
 
 pub struct PageVersions {
     ino: InodeNo,
-    /// fused has heard of all changes up to this version.
+    /// fused has been notified of all changes up to this version.
     known: u64,
     /// `known` may be the version of a speculative change that was lost (`ahead yes`).
     is_in_doubt: bool,
