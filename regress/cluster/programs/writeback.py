@@ -26,6 +26,8 @@ import fcntl
 import itertools
 import mmap
 import os
+import subprocess
+from subprocess import PIPE
 
 import restarts
 from nodes import (
@@ -155,6 +157,23 @@ def searches_for_holes():
             check(os.lseek(file.fileno(), 0, os.SEEK_HOLE) > 0, "a store is in a hole")
 
 
+def archives_of_a_file_without_blocks():
+    """tar(1) does not search such a file for data."""
+    for is_cached in (False, True):
+        name = next(names)
+        with open(f"{A}/{name}", "wb") as file:
+            file.truncate(LARGE)
+        if is_cached:
+            get(f"{A}/{name}")
+        same(os.stat(f"{A}/{name}").st_blocks, 0)
+        # A later child would close the inherited descriptor, and so write the mapping back.
+        copy = ["sh", "-c", 'read go && tar --sparse -cf - "$0" | tar -xOf -', name]
+        with (subprocess.Popen(copy, cwd=A, stdin=PIPE, stdout=PIPE) as tar,
+              open(f"{A}/{name}", "r+b") as file, mmap.mmap(file.fileno(), 0) as pages):
+            pages[-1:] = b"M"
+            same(tar.communicate(b"\n")[0][-1:], b"M", is_cached)
+
+
 def files_that_are_not_committed_yet():
     os.mkdir(f"{AHEAD}/filling")
     for n in range(100):
@@ -189,6 +208,7 @@ truncations()
 interleaved_slots()
 releases_of_write_locks()
 searches_for_holes()
+archives_of_a_file_without_blocks()
 files_that_are_not_committed_yet()
 # Older kernels do not repeat the requests of a killed fused.
 if KERNEL >= (6, 9):

@@ -125,7 +125,10 @@ impl State {
         let inode = self.inodes.get_or_new(attr.ino);
         inode.newest_version = inode.newest_version.max(attr.data_version);
         let is_same = std::mem::replace(&mut inode.version, version) == version;
-        is_same && !inode.kernel_cache.has_stale_pages()
+        // tar(1) takes an open file without blocks for one hole, and makes no seek.  Dropping the
+        // pages writes a mapping back first, so that its data counts.
+        let may_hide_data = attr.blocks == 0 && inode.mappable().is_some();
+        is_same && !may_hide_data && !inode.kernel_cache.has_stale_pages()
     }
 }
 
