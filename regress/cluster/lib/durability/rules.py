@@ -58,8 +58,11 @@ class Judge:
             return False
         reports = self.reports(write)
         if commit.name == "unlock":
-            # The unlock itself reports the writes under its lock.  A sync may report others, even later.
-            return write.lock is commit.lock or not reports
+            # The unlock reports the writes under its lock, unless a sync of its descriptor has.
+            # Any sync may report other writes, even later.
+            if write.lock is commit.lock:
+                reports = [sync for sync in reports if sync.opened is commit.opened and sync.end < commit.end]
+            return not reports
         if commit.opened.end < write.start:
             # The descriptor was open at any loss, so it must have had the error itself.
             reports = [sync for sync in reports if sync.opened is commit.opened]
