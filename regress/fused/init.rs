@@ -17,7 +17,7 @@
 #![forbid(unsafe_code)]
 
 use crate::kernel::{INIT, message, u32_at, u32s};
-use crate::unmounted;
+use crate::{Options, unmounted};
 
 const BIG_WRITES: u32 = 1 << 5;
 const ASYNC_DIO: u32 = 1 << 15;
@@ -27,7 +27,7 @@ const SETXATTR_EXT: u32 = 1 << 29;
 /// fuser requests all but EXPLICIT_INVAL_DATA by default.
 #[test]
 fn async_direct_io_and_extended_setxattr_are_declined() {
-    let Some((_fused, device, _)) = unmounted() else {
+    let Some((_fused, device, _)) = unmounted(Options::default()) else {
         return;
     };
     let wanted = BIG_WRITES | EXPLICIT_INVAL_DATA;

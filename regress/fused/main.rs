@@ -130,6 +130,8 @@ pub struct Options {
     pub read_only: bool,
     pub noatime: bool,
     pub strict: bool,
+    /// Ignored with `strict`.
+    pub ahead: bool,
     pub dirty: bool,
     pub async_append: bool,
     pub wait: bool,
@@ -143,6 +145,7 @@ impl Default for Options {
             read_only: false,
             noatime: false,
             strict: false,
+            ahead: true,
             dirty: false,
             async_append: false,
             wait: false,
@@ -212,13 +215,13 @@ pub fn mount(options: Options) -> Option<Mount> {
 }
 
 /// Starts a fused on a simulated device that has not sent INIT yet.
-pub fn unmounted() -> Option<(Fused, Arc<Device>, Arc<MockRaftd>)> {
+pub fn unmounted(options: Options) -> Option<(Fused, Arc<Device>, Arc<MockRaftd>)> {
     if let Some(missing) = missing(false) {
         println!("SKIPPED: {missing}");
         return None;
     }
     let (device, theirs) = Device::new();
-    let (fused, raftd) = Fused::start(directory(), theirs, None, Session::None, Options::default());
+    let (fused, raftd) = Fused::start(directory(), theirs, None, Session::None, options);
     Some((fused, device, raftd))
 }
 
@@ -321,7 +324,7 @@ impl Fused {
             local_lock: false,
             async_close: false,
             async_append: options.async_append,
-            ahead: !options.strict,
+            ahead: options.ahead && !options.strict,
             snapshots: None,
             auto: true,
             fence_mount: false,

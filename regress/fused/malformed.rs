@@ -119,7 +119,7 @@ fn end_of_file_without_destroy() {
 
 #[test]
 fn a_request_before_init() {
-    let Some((mut fused, device, _)) = unmounted() else {
+    let Some((mut fused, device, _)) = unmounted(Options::default()) else {
         return;
     };
     let answer = device.send_raw(|unique| message(Op::Getattr as u32, unique, 1, 0, &[0; 16]));

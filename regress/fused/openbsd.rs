@@ -699,7 +699,7 @@ fn unmount_with_writes_in_flight() {
 /// OpenBSD 7.8 and 7.9 start with 184 bytes: a null pointer, and the value 19 at offset 20.
 #[test]
 fn a_kernel_that_is_too_old() {
-    let Some((mut fused, device, _)) = unmounted() else {
+    let Some((mut fused, device, _)) = unmounted(Options::default()) else {
         return;
     };
     let mut request = vec![0; 184];

@@ -182,7 +182,12 @@ fn syncfs_waits_for_the_commit() {
     const EXPLICIT_INVAL_DATA: u32 = 1 << 25;
     const INIT_EXT: u32 = 1 << 30;
     const HAS_SYNCFS: u32 = 1 << (44 - 32);
-    let Some((_fused, device, raftd)) = unmounted() else {
+    // With `ahead yes`, only raftd knows whether anything is pending.
+    let options = Options {
+        ahead: false,
+        ..Options::default()
+    };
+    let Some((_fused, device, raftd)) = unmounted(options) else {
         return;
     };
     let mut offer = u32s(&[7, 47, 1 << 17, EXPLICIT_INVAL_DATA | INIT_EXT, HAS_SYNCFS]);
