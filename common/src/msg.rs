@@ -171,6 +171,9 @@ pub struct CacheGrant {
     pub names: Duration,
     /// For the mode, owner, group and ACL of the inodes in the result.
     pub access: Duration,
+    /// Whether all else of those inodes, such as sizes, times, data and listings, is granted too.
+    /// That lasts while there is a CacheLease, until a Recall.
+    pub contents: bool,
 }
 
 impl CacheGrant {
@@ -485,6 +488,12 @@ pub enum FsOp {
     /// Answered when all changes that this node has accepted are committed.  Fails if the mount
     /// has a lost change that fsync(2) has yet to report.
     Syncfs,
+    /// A Getattr that misses no acknowledged change, and follows the invalidations of those.  Fails
+    /// as soon as the quorum is lost.  If it waits although the leader is in reach, Progress comes
+    /// after `CONTACT_CHECK`.
+    GetattrCurrent {
+        ino: InodeNo,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -501,11 +510,12 @@ pub enum RaftdToFused {
         dirs: Vec<Attr>,
         cache: CacheGrant,
     },
-    /// Invalidates the inode's cached attributes, and its data from the offset `data` on.  `index`
-    /// is the log entry that changed them, and `version` the resulting data version.
+    /// Invalidates the inode's cached attributes, and the bytes in `data`.  `index` is the log entry
+    /// that changed them, and `version` the resulting data version.  If the file may have shrunk,
+    /// `data` ends at u64::MAX.
     InvalInode {
         ino: InodeNo,
-        data: Option<u64>,
+        data: Option<Range<u64>>,
         version: u64,
         index: u64,
     },
@@ -568,11 +578,12 @@ pub enum RaftdToFused {
     /// Answers `Claim::Gates`, and follows each renewal of the read lease.  Until this time on the
     /// boot clock, a Recall precedes each change of what has been granted.
     CacheLease { until: Duration },
-    /// Ends the grants for the names in these directories, and for the permissions of these inodes.
-    /// If those are all inodes, it only closes the gates, and ends the CacheLease.
+    /// Ends the grants for the names in these directories, and for the permissions and the contents
+    /// of these inodes.  A recall of all permissions only closes the gates, and ends the CacheLease.
     Recall {
         names: Vec<Range<u64>>,
         access: Vec<Range<u64>>,
+        contents: Vec<Range<u64>>,
         number: u64,
     },
     /// Another mount waits for a lock of this kind on `LockRange::WAL_GUARD`.

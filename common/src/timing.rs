@@ -70,18 +70,20 @@ const _: () = {
 
 // Read leases (raftd/src/raft/read_lease/), and the caches under them.
 
-/// The length of the contents part of a read lease near the leader.  A distant node's is longer.
-pub const READ_LEASE: Duration = Duration::from_millis(200);
 /// A read lease may outlast the leader lease by this much, or little of it would reach a distant
 /// node.  A new leader assumes for as long that every node has one.
 pub const OVERHANG: Duration = Duration::from_millis(200);
-/// The greatest length of either part of a read lease.
+/// The greatest length of a read lease.
 pub const READ_LEASE_MAX: Duration = LEADER_LEASE.saturating_add(OVERHANG);
 /// A kernel may use a TTL this much longer: Linux counts it in clock ticks, from the time at which
 /// the calling thread runs again.
 pub const KERNEL_SLACK: Duration = Duration::from_millis(50);
 /// Gates are closed this long before their lease ends, which is enough for the most that are open.
 pub const GATE_MARGIN: Duration = Duration::from_millis(150);
+/// After this long, raftd tells fused whether a read barrier is only slow: the leader is in reach.
+pub const CONTACT_CHECK: Duration = Duration::from_secs(1);
+/// Otherwise, calls on open files and directories do without the barrier after this long.
+pub const BARRIER_PATIENCE: Duration = Duration::from_millis(1600);
 
 /// How long a read lease of `length` can last on a clock that is a tenth slower.
 pub fn with_drift(length: Duration) -> Duration {
@@ -90,12 +92,13 @@ pub fn with_drift(length: Duration) -> Duration {
 
 const _: () = {
     let heartbeat = HEARTBEAT.as_millis();
-    let lease = READ_LEASE.as_millis();
-    // The shortest read lease ends before the leader lease, even if it is granted just before the
-    // next heartbeat is acknowledged.  Otherwise a healthy leader's own would have gaps.
-    assert!(heartbeat + lease < LEADER_LEASE.as_millis() - LEADER_LEASE_SLACK.as_millis());
-    // The contents part is renewed at the pace of the heartbeats, when half of it is left.
-    assert!(2 * heartbeat <= lease);
+    let lease = READ_LEASE_MAX.as_millis() - LEADER_LEASE_SLACK.as_millis();
+    // A lease that is granted just before a heartbeat is acknowledged outlasts its renewal at the
+    // next one, so that the gates stay open.
+    assert!(2 * heartbeat + GATE_MARGIN.as_millis() < lease);
+    // A node that was cut off before a request has been silent for a leader lease at the check.
+    assert!(LEADER_LEASE.as_millis() < CONTACT_CHECK.as_millis());
+    assert!(CONTACT_CHECK.as_millis() < BARRIER_PATIENCE.as_millis());
 };
 
 // The leases of a session, on its locks and its delegation (raftd/src/session/).

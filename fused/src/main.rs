@@ -28,8 +28,8 @@
 //! and checks every permission, in a state that includes the change.  A call that meets the old
 //! state is concurrent with the change, and may take effect before it, as on a local file system.
 //! So fused need not know which system call it serves.  It only keeps a removed inode for the
-//! calls that have found it (`ops::names`).  Sizes, times and data are not leased but invalidated
-//! (`ops::coherence`).  One exception keeps mounts attached (`ops::names::linux::follow`).
+//! calls that have found it (`ops::names`).  The sizes and times of files are leased too; data is
+//! invalidated (`ops::coherence`).  One exception keeps mounts attached (`ops::names::linux::follow`).
 //!
 //! # Modules
 //!
@@ -67,7 +67,8 @@
 //!    is retried until the kernel finds it.  So no invalidation is lost (`kernel::notify`).
 //! 6. Only the notifier threads send invalidations, because the kernel can block one until a
 //!    request is answered (`kernel::raw`).
-//! 7. OPEN replies after the invalidations of its inode have reached the kernel.  
+//! 7. OPEN, GETATTR and READ reply after the kernel has dropped the pages that are older than what
+//!    they show (`ops::data::size`, `ops::data::read_order`).
 //! 8. No mutation is sent from a read-only mount or without a quorum unless the mount has
 //!    `wait yes` (`ops::request`).
 //! 9. Data from a backing file is returned only if it matches raftd's checksums (`ops::data::read`).

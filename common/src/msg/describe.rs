@@ -75,6 +75,7 @@ impl FsOp {
             Walk { dir, names } if names.len() == 1 => read("lookup", dir, Applied),
             Walk { dir, .. } | DirPath { ino: dir } => read("lookup", dir, Tree),
             Getattr { ino } | GetattrLeased { ino } | GetattrGate { ino } => read("getattr", ino, Attrs),
+            GetattrCurrent { ino } => read("getattr", ino, Attrs),
             BirthTime { ino } | LastByte { ino } => read("getattr", ino, Applied),
             Getxattr { ino, .. } => read("getxattr", ino, Attrs),
             Listxattr { ino } => read("listxattr", ino, Attrs),

@@ -21,7 +21,8 @@
 
 use super::raw::{expire_entry, inval_entry, inval_inode, prune, store_last_byte};
 use crate::ops::Ops;
-use crate::state::invalidate::{EntryWork, INODE_THREADS, InodeInval, NO_NAME};
+use crate::state::byte_ranges::ByteRanges;
+use crate::state::invalidate::{EntryWork, INODE_THREADS, InodeInval, NO_NAME, UrgentInval};
 use crate::util::spawn;
 use common::fs::InodeNo;
 use common::{log_debug, log_warn};
@@ -37,6 +38,7 @@ use std::time::Duration;
 const BLOCKED_THREADS_MAX: usize = 10_000;
 /// The pause after a thread could not be started.
 const START_RETRY: Duration = Duration::from_secs(1);
+const NO_THREAD: &str = "kernel: cannot start a thread: cached data may be outdated";
 
 /// Probes for optional notifications and starts the threads.  Each can block in the kernel.  Those
 /// that wait for the lock of an inode are separate, since its holder may wait for an invalidation.
@@ -63,6 +65,37 @@ pub(super) fn start_notifying(ops: &Arc<Ops>, raw: &Arc<File>) {
     }
     start("entries", |ops, raw| notify_entry(ops, raw));
     start("stalls", relieve_stall);
+    start("stalls", start_urgent);
+}
+
+/// Starts a thread for the next invalidation that a READ waits for.  They cannot share threads: one
+/// may block on the pages of a later READ, which waits for its own.
+fn start_urgent(ops: &Arc<Ops>, raw: &Arc<File>) {
+    let UrgentInval {
+        ino,
+        mut data,
+        waiter,
+    } = ops.invalidations.next_urgent();
+    let (shared, raw) = (ops.clone(), raw.clone());
+    let started = thread::Builder::new().name("inodes".into()).spawn(move || {
+        shared.invalidations.page_reads.skip_all(ino, &mut data);
+        // The file is open, so this fails only after the unmount.
+        let _ = drop_pages(&raw, ino, &data);
+        shared.end_urgent_invalidation(ino, waiter);
+    });
+    if let Err(e) = started {
+        log_warn!(e, "{NO_THREAD}");
+        thread::sleep(START_RETRY);
+    }
+}
+
+/// Invalidates the attributes of `ino`, and these `pages`.
+fn drop_pages(raw: &File, ino: InodeNo, pages: &ByteRanges) -> io::Result<()> {
+    if pages.is_empty() {
+        return inval_inode(raw, ino, None);
+    }
+    let mut ranges = pages.iter();
+    ranges.try_for_each(|range| inval_inode(raw, ino, Some(range)))
 }
 
 /// Waits until all threads for inodes are blocked, and then doubles their number.  A new thread
@@ -81,10 +114,7 @@ fn relieve_stall(ops: &Arc<Ops>, raw: &Arc<File>) {
     };
     let count = stall.queued.min(stall.blocked);
     if let Err(e) = (stall.blocked..stall.blocked + count).try_for_each(start) {
-        log_warn!(
-            e,
-            "kernel: cannot start a thread: cached data may be outdated"
-        );
+        log_warn!(e, "{NO_THREAD}");
         thread::sleep(START_RETRY);
     }
 }
@@ -99,15 +129,12 @@ fn notify_inodes(ops: &Ops, raw: &File, may_wait: bool) {
 /// Sends an inode invalidation, and resumes the replies that waited for it.  ENOENT for a
 /// known inode means that the kernel is still instantiating it, so the invalidation is retried.
 fn notify_inode(ops: &Ops, raw: &File, ino: InodeNo, inval: InodeInval) {
-    let mut result = match inval.data {
-        _ if ino == InodeNo::ROOT && !ops.invalidations.has_root_attrs() => Ok(()),
-        Some(from) => ops
-            .invalidations
-            .skip_page_reads(ino, from)
-            .into_iter()
-            .try_for_each(|range| inval_inode(raw, ino, Some(range))),
-        None => inval_inode(raw, ino, None),
-    };
+    let mut result = Ok(());
+    if ino != InodeNo::ROOT || ops.invalidations.has_root_attrs() {
+        let mut stale = inval.data.clone();
+        ops.invalidations.page_reads.skip_slow(ino, &mut stale);
+        result = drop_pages(raw, ino, &stale);
+    }
     if let (Ok(()), Some((size, last))) = (&result, inval.eof) {
         result = store_last_byte(raw, ino, size, last);
     }

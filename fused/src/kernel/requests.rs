@@ -288,8 +288,7 @@ impl Filesystem for Device {
         if lock_owner.is_none() {
             return ops.read_pages(call(req), cred, (at, size), reply);
         }
-        let reply = ops.interruptible_data(call(req), CallKind::Read, reply);
-        ops.read(cred, at, size, false, reply);
+        ops.read_direct(call(req), cred, (at, size), reply);
     }
 
     fn write(

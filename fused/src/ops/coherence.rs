@@ -16,20 +16,20 @@
 //!
 //! On Linux the kernel caches.  This is how a call comes to see earlier remote changes:
 //!
-//! | cached             | open                    | other calls by path       | lock          |
-//! | ------------------ | ----------------------- | ------------------------- | ------------- |
-//! | names, permissions | leased, or behind gates | the same                  | the same      |
-//! | absence of a name  | LOOKUP has a barrier    | LOOKUP has a barrier      | the same      |
-//! | times, link count  | invalidated first       | -                         | queues empty  |
-//! | size               | pushed, or direct I/O   | in the reply              | pushed        |
-//! | pages              | dropped if data changed | -                         | dropped first |
-//! | directory listings | invalidated first       | -                         | queues empty  |
+//! | cached             | open              | stat, read to the end | lock          |
+//! | ------------------ | ----------------- | --------------------- | ------------- |
+//! | names, permissions | leased or gated   | the same              | the same      |
+//! | absence of a name  | barrier in LOOKUP | the same              | the same      |
+//! | times, link count  | invalidated first | leased, or barrier    | queues empty  |
+//! | size               | pushed            | the same, and pushed  | pushed        |
+//! | pages              | dropped first     | dropped first         | dropped first |
+//! | directory listings | leased or barrier | -                     | queues empty  |
 //!
-//! Under a read lease (read_lease.rs), a repeated read-only open or LOOKUP of a missing name needs
-//! no request, and so no barrier.
-//!
-//! Sizes and times in stat(2), readdir(3) and reads on an older descriptor show a remote change
-//! shortly after this node applies it.  A `strict` mount caches nothing.
+//! raftd recalls the attributes of a file before another mount changes it.  While it keeps changing
+//! they get no TTL, and each GETATTR passes a read barrier (attrs/barrier.rs).  Pages have no TTL, so
+//! a call that sends no request sees a change only once this node has applied it.  Under a share of
+//! the lease (read_lease.rs), a repeated read-only open or LOOKUP of a missing name needs no request.
+//! A `strict` mount caches nothing.
 //!
 //! OpenBSD caches no names or attributes and accepts no notifications.  There fused caches them
 //! itself, along with readahead data, and an invalidation drops them at once.
@@ -37,6 +37,7 @@
 use super::{AsOf, AttrOut, State};
 use crate::state::access::Access;
 use crate::state::attr_readers::ANY_THREAD;
+use crate::state::inode::Inode;
 use crate::state::ttl::Ttl;
 use crate::state::{CacheMode, Outdated, TTL};
 use common::fs::{Attr, InodeNo, ReqId};
@@ -66,7 +67,7 @@ impl State {
 
     /// Prepares `attr`, valid as of log `index`, for the kernel, and records that it was sent.  The
     /// TTL is zero if a newer change is known, if a remote change has suspended caching, if the
-    /// inode is contended, on a `strict` mount, and on OpenBSD, where only fused caches attributes.
+    /// inode is contended or may be changing, on a `strict` mount, and on OpenBSD, where only fused caches attributes.
     pub(super) fn prepare_attr(&mut self, mut attr: Attr, index: u64) -> AttrOut {
         let mut inode = self.inodes.get(attr.ino);
         let newest = inode.as_mut().is_none_or(|inode| {
@@ -80,10 +81,17 @@ impl State {
         let stale = !newest || self.changes.inode_changed_since(attr.ino, index);
         if let Some(inode) = inode.as_mut().filter(|_| !stale) {
             inode.has_xattrs = Some(attr.xattrs);
+            inode.keep_fallback(&attr);
         }
+        // The attributes of an open file are closed like a gate.
+        let is_granted = |inode: &&mut Inode<_>| {
+            inode.is_granted && !(inode.is_open() && self.names.gates.is_closing())
+        };
+        let may_change =
+            self.needs_lease && !attr.is_dir() && !inode.as_ref().is_some_and(is_granted);
         let leased = inode.as_ref().map_or(Ttl::ZERO, |inode| inode.ttl);
         let cacheable = match self.cache_mode {
-            CacheMode::Kernel if self.strict => false,
+            CacheMode::Kernel if self.strict || may_change && !stale => false,
             CacheMode::Kernel => {
                 inode.is_some_and(|inode| inode.kernel_cache.note_attrs_sent(stale))
             }
@@ -103,12 +111,13 @@ impl State {
         AttrOut { attr, ttl }
     }
 
-    /// Records until when raftd's lease guarantees the permissions of `ino`, as stated in a
-    /// response.  Call it before the `prepare_attr` of that response, after which older attributes
+    /// Records what raftd's lease guarantees of `ino`, as stated in a response.
+    /// Call it before the `prepare_attr` of that response, after which older attributes
     /// get no TTL.
     pub(super) fn note_grant(&mut self, ino: InodeNo, as_of: AsOf) {
         if let Some(inode) = self.inodes.get(ino) {
             inode.ttl = inode.ttl.max(Ttl::until(as_of.cache.access));
+            inode.is_granted |= as_of.cache.contents;
         }
     }
 

@@ -99,8 +99,9 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
         RaftdToFused::Recall {
             names,
             access,
+            contents,
             number,
-        } => ops.recall(&names, &access, number),
+        } => ops.recall([&names, &access, &contents], number),
         RaftdToFused::AwaitInvalidations { number } => ops.await_invalidations(number),
         RaftdToFused::Backing { ino, file } => {
             let mut state = lock(&ops.state);
@@ -251,7 +252,10 @@ impl Ops {
 
     /// Handles raftd's report that the node has gained or lost its quorum.
     pub fn on_quorum(&self, quorum: bool) {
-        lock(&self.state).quorum = quorum;
+        let mut state = lock(&self.state);
+        state.quorum = quorum;
+        state.attrs.barriers.is_cut_off = false;
+        drop(state);
         self.end_lease_waits();
         let what = if quorum { "quorum" } else { "no quorum" };
         log_debug!("mount {}: {what}", self.mount.point.display());

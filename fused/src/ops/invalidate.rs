@@ -13,27 +13,31 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Applies invalidations to the kernel's cache or fused's own, and defers replies until the kernel
-//! has received them.  `data` is the offset from which file data is stale, if any is.
+//! has received them.
 
-use super::interrupt::{Call, CallKind};
-use super::{DataReply, FilePos, OnResume, Ops, State, Ticket};
+use super::{OnResume, Ops, State, Ticket};
+use crate::state::byte_ranges::ByteRanges;
+use crate::state::invalidate::InodeInval;
 use crate::state::kernel_cache::SETTLE_TIME;
 use crate::state::{CacheMode, Outdated};
 use crate::util::lock;
-use common::fs::{Cred, InodeNo};
+use common::fs::InodeNo;
 use common::msg::FusedToRaftd;
-use std::sync::{Arc, atomic::Ordering};
+use std::ops::Range;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 impl Ops {
-    /// Handles a change of `ino` by another mount at log `index`, of its data from offset `data`,
-    /// which then has this `version`.  Drops fused's cached state, and notifies Linux if it may cache the inode.  A file just
-    /// created here is invalidated again later: the creating reply may overwrite the first.
-    pub fn inval_inode(&self, ino: InodeNo, data: Option<u64>, version: u64, index: u64) {
+    /// Handles a change of `ino` by another mount at log `index`, also of the bytes in `data`, after
+    /// which its data has this `version`.  Drops fused's cached state, and notifies Linux if it may
+    /// cache the inode.  A file just created here is invalidated again later: the creating reply may
+    /// overwrite the first.
+    pub fn inval_inode(&self, ino: InodeNo, data: Option<Range<u64>>, version: u64, index: u64) {
+        let from = data.as_ref().map(|it| it.start);
         let mut state = lock(&self.state);
         let next = state.prune_changes();
         state.changes.record_inode(ino, index, next);
-        state.inodes.invalidate_checksums(ino, data);
+        state.inodes.invalidate_checksums(ino, from);
         if let Some(inode) = state.inodes.get(ino) {
             inode.has_xattrs = None;
             inode.reset_atime();
@@ -43,27 +47,40 @@ impl Ops {
         }
         state
             .inodes
-            .clear_cache(ino, Outdated::with_data_from(data));
+            .clear_cache(ino, Outdated::with_data_from(from));
         state.data.invalidate(ino);
         if state.cache_mode == CacheMode::Fused || !state.inodes.is_known(ino) {
             return;
         }
-        let cache = &mut state.inodes.get_or_new(ino).kernel_cache;
+        let inode = state.inodes.get_or_new(ino);
+        inode.note_exact_size();
+        let cache = &mut inode.kernel_cache;
         let cacheable = !cache.is_uncacheable();
         let has_attrs = cache.has_attrs();
-        let is_cached = cache.note_remote_change(data);
+        let is_cached = cache.note_remote_change(data.as_ref());
+        let may_grow = data.as_ref().is_some_and(|it| it.end > cache.min_size);
         if cache.take_is_new(Instant::now()) {
             let again = Instant::now() + SETTLE_TIME;
             self.defer_reply(&mut state, Ticket::until(again), move |ops, _| {
-                ops.invalidate_pages(&mut lock(&ops.state), ino, 0);
+                let all = ByteRanges::from_offset(Some(0));
+                ops.invalidate_pages(&mut lock(&ops.state), ino, all);
             });
         }
-        match data {
+        // After a truncation, the kernel would pad a repeated READ with zeros.
+        if let Some(written) = data.as_ref().filter(|it| it.end < u64::MAX) {
+            self.invalidations.page_reads.note_change(ino, written);
+        }
+        match ByteRanges::of(data) {
             _ if !is_cached => (),
-            Some(from) if !cacheable => self.invalidate_pages(&mut state, ino, from),
-            data => self.drop_cached_inode(&mut state, ino, data),
+            pages if !cacheable && !pages.is_empty() => {
+                self.invalidate_pages(&mut state, ino, pages)
+            }
+            pages => self.drop_kernel_pages(&mut state, ino, pages),
         }
         self.advance_pages(&mut state, ino);
+        if may_grow {
+            self.follow_size(&mut state, ino);
+        }
         if has_attrs && state.names.gates.has_lapsed() && !state.inodes.is_dir(ino) {
             self.hold_gates_for(&mut state, ino);
         }
@@ -141,13 +158,17 @@ impl Ops {
             CacheMode::Fused => state
                 .inodes
                 .clear_cache(ino, Outdated::with_data_from(data)),
-            CacheMode::Kernel => {
-                if let Some(inode) = state.inodes.get(ino) {
-                    inode.kernel_cache.begin_notify(data);
-                }
-                self.invalidations.push_inode(ino, data);
-            }
+            CacheMode::Kernel => self.drop_kernel_pages(state, ino, ByteRanges::from_offset(data)),
         }
+    }
+
+    /// Queues an invalidation of Linux's attributes of `ino`, and of the pages in `data`.
+    pub(super) fn drop_kernel_pages(&self, state: &mut State, ino: InodeNo, data: ByteRanges) {
+        if let Some(cache) = state.inodes.kernel_cache(ino) {
+            cache.begin_notify(&data);
+        }
+        self.invalidations
+            .push_inval(ino, InodeInval { data, eof: None });
     }
 
     /// Calls `then` once the queued invalidations of `ino` have reached the kernel.
@@ -173,31 +194,6 @@ impl Ops {
         if !self.invalidations.defer_for_queued(ino, id) {
             self.resume_reply(id);
         }
-    }
-
-    /// Handles a READ into the page cache.  If an invalidation has skipped it, it is repeated, but
-    /// only once: further invalidations wait, so that it ends although the file keeps changing.
-    pub fn read_pages(self: &Arc<Self>, call: Call, cred: Cred, of: (FilePos, u32), to: DataReply) {
-        let ops = self.clone();
-        let (at, size) = of;
-        let range = at.offset..at.offset.saturating_add(size.into());
-        lock(&self.invalidations.page_reads).insert(call.id, (at.ino, range, false));
-        let end = move |ops: &Ops| lock(&ops.invalidations.page_reads).remove(&call.id);
-        let reply: DataReply = Box::new(move |result| {
-            // A signal can end the request before the read.
-            end(&ops);
-            if let Some(data) = result.ok().filter(|data| data.len() < size as usize) {
-                ops.note_short_read(at.ino, at.offset + data.len() as u64);
-            }
-            to(result);
-        });
-        let reply = self.interruptible_data(call, CallKind::PageRead, reply);
-        let ops = self.clone();
-        let first: DataReply = Box::new(move |result| match end(&ops) {
-            Some((_, _, true)) if result.is_ok() => ops.read(cred, at, size, true, reply),
-            _ => reply(result),
-        });
-        self.read(cred, at, size, true, first);
     }
 
     /// Asks the kernel to evict some inodes if it knows too many.

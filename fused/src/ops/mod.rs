@@ -230,7 +230,7 @@ pub struct Ops {
     outage_changed: Condvar,
     /// Signalled when `State::uses_read_lease` becomes true.
     read_lease_used: Condvar,
-    /// Signalled when the first gate gets a long TTL.
+    /// Signalled when a lease begins under which gates may open.
     gates_opened: Condvar,
     /// Signalled when `OpenParents::is_busy` may have become true.
     open_parents_used: Condvar,

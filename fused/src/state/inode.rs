@@ -17,12 +17,16 @@
 
 mod backing;
 mod mappable;
+mod remote;
 mod saved;
 
 use self::mappable::Mappable;
+use self::remote::RemoteView;
+pub use self::remote::SizePush;
 use super::Outdated;
 use super::access::Access;
 use super::backing::Backing;
+use super::byte_ranges::ByteRanges;
 use super::invalidate::{Invalidations, NO_NAME};
 use super::kernel_cache::KernelCache;
 use super::pending::Pending;
@@ -67,6 +71,7 @@ pub struct Active<W> {
     readahead: Readahead,
     /// Linux: set from the first open that allows a writable mapping.
     pub mappable: Option<Box<Mappable<W>>>,
+    pub remote: RemoteView,
 }
 
 impl<W> Default for Active<W> {
@@ -81,6 +86,7 @@ impl<W> Default for Active<W> {
             control_writes: 0,
             readahead: Readahead::default(),
             mappable: None,
+            remote: RemoteView::default(),
         }
     }
 }
@@ -96,13 +102,15 @@ pub struct Inode<W> {
     pub is_size_unknown: bool,
     /// The index of the newest attributes seen.
     pub index: u64,
-    /// The data version of the kernel's cached pages.
+    /// The data version of the kernel's cached pages, once the queued invalidations are done.
     pub version: Option<u64>,
     /// The newest data version seen.
     pub newest_version: u64,
     /// The permissions last sent to the kernel, and how long a lease keeps them current.
     access: Option<(Access, Saved)>,
     pub ttl: Ttl,
+    /// raftd has granted its contents, and has not recalled them (`CacheGrant::contents`).
+    pub is_granted: bool,
     /// The kernel has not been sent attributes since it may have used revoked permissions.
     pub is_access_revoked: bool,
     has_had_xattrs: bool,
@@ -151,6 +159,7 @@ impl<W> Inode<W> {
             newest_version: 0,
             access: None,
             ttl: Ttl::ZERO,
+            is_granted: false,
             is_access_revoked: false,
             has_had_xattrs: false,
             size: 0,
@@ -333,6 +342,7 @@ impl<W> Inode<W> {
     /// Records the pending mutation `id` of the bytes in `range`, and drops fused's cached copies.
     pub fn begin_mutation(&mut self, id: ReqId, range: Range<u64>, outdated: Outdated) {
         self.clear_cache(outdated);
+        self.forget_fallback();
         self.kernel_cache.note_local_change(Instant::now());
         self.activate().pending.begin(id, range);
     }
@@ -601,8 +611,12 @@ impl<W> Inodes<W> {
                 file.pages.doubt();
             }
             inode.has_xattrs = None;
-            inode.kernel_cache.note_remote_change(Some(0));
-            inode.kernel_cache.begin_notify(Some(0));
+            if let Some(active) = &mut inode.active {
+                active.remote.reset();
+            }
+            let all = 0..u64::MAX;
+            inode.kernel_cache.note_remote_change(Some(&all));
+            inode.kernel_cache.begin_notify(&ByteRanges::of([all]));
             if inode.nlookup > 0 || *ino == InodeNo::ROOT {
                 queues.push_inode(*ino, Some(0));
             }
@@ -633,6 +647,7 @@ impl<W> Inodes<W> {
     pub fn clear_cache(&mut self, ino: InodeNo, outdated: Outdated) {
         if let Some(inode) = self.table.get_mut(&ino) {
             inode.clear_cache(outdated);
+            inode.forget_fallback();
         }
     }
 

@@ -19,19 +19,18 @@
 //! read the device or raftd only enqueue, which never blocks.  Entries with the same key are
 //! merged, which bounds the queues.
 
+use super::byte_ranges::ByteRanges;
+use super::page_reads::PageReads;
 use crate::util::{lock, wait, wait_timeout};
 use common::fs::{InodeNo, ReqId};
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
-use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The pause before retrying inodes that the kernel is still instantiating.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
-/// The longest that an invalidation waits for a READ of its pages.
-const SLOW_READ: Duration = Duration::from_millis(200);
 /// How long an inode invalidation waits for a thread before all threads count as blocked.
 const STALL: Duration = Duration::from_millis(10);
 /// The permanent threads for each queue of inodes.
@@ -108,17 +107,27 @@ impl<K: Hash + Eq + Clone, V> Coalescing<K, V> {
 }
 
 /// An invalidation of an inode.  It always covers the attributes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InodeInval {
-    /// The offset from which the pages are stale.
-    pub data: Option<u64>,
+    /// The stale pages.
+    pub data: ByteRanges,
     /// A minimum size to push to the kernel, and the last byte of the file.
     pub eof: Option<(u64, u8)>,
+}
+
+/// An invalidation of pages that cannot wait its turn (ops/data/read_order.rs).
+pub struct UrgentInval {
+    pub ino: InodeNo,
+    pub data: ByteRanges,
+    /// The deferred reply that waits for it.
+    pub waiter: ReqId,
 }
 
 #[derive(Default)]
 struct InodeQueue {
     queue: Coalescing<InodeNo, InodeInval>,
+    /// The pages of the entries that are popped, but not done.
+    dropping: HashMap<InodeNo, ByteRanges>,
     /// How many entries at the end of the queue are retries.
     retries: usize,
     /// Replies that wait until their inode has left the queue.
@@ -126,10 +135,10 @@ struct InodeQueue {
 }
 
 impl InodeQueue {
-    /// Queues an invalidation.  In a merge, the lower offset and the newer end of file win.
+    /// Queues an invalidation.  In a merge, the newer end of file wins.
     fn push(&mut self, ino: InodeNo, inval: InodeInval) {
         self.queue.push(ino, inval, |old, new| {
-            old.data = old.data.into_iter().chain(new.data).min();
+            old.data.add(&new.data);
             old.eof = new.eof.or(old.eof);
         });
     }
@@ -153,9 +162,6 @@ struct EntryQueue {
     /// The number of inodes to examine for pruning.
     prune: usize,
 }
-
-/// The inode and the bytes of a READ, and whether it must be repeated.
-type PageRead = (InodeNo, Range<u64>, bool);
 
 /// A task for the notifier of names.
 #[derive(Debug, PartialEq, Eq)]
@@ -185,9 +191,9 @@ pub struct Invalidations {
     /// Replies that wait until the kernel's lock of an inode has been free.
     inode_locks: Mutex<Coalescing<InodeNo, Vec<ReqId>>>,
     inode_lock_ready: Condvar,
-    /// The unanswered READs into the page cache, by the kernel's ID.  Their pages are locked and
-    /// empty, so an invalidation need not wait for them.  It sets the flag to have them repeated.
-    pub page_reads: Mutex<HashMap<u64, PageRead>>,
+    urgent: Mutex<VecDeque<UrgentInval>>,
+    urgent_ready: Condvar,
+    pub page_reads: PageReads,
     has_root_attrs: AtomicBool,
 }
 
@@ -202,36 +208,31 @@ impl Invalidations {
         self.has_root_attrs.store(true, Ordering::SeqCst);
     }
 
-    /// Returns the byte ranges of `ino`, from offset `from` on, that can be invalidated without
-    /// blocking on a page that an unanswered READ has locked.  The READs that are left out are
-    /// marked to be repeated.  They first get `SLOW_READ` to finish, since after a truncation the
-    /// kernel pads a repeated READ with zeros.
-    pub fn skip_page_reads(&self, ino: InodeNo, mut from: u64) -> Vec<Range<u64>> {
-        let mut all = lock(&self.page_reads);
-        let mut ranges = Vec::new();
-        let within = all.iter().filter(|(_, r)| r.0 == ino && r.1.end > from);
-        let ids = Vec::from_iter(within.map(|(id, _)| *id));
-        let began = Instant::now();
-        while began.elapsed() < SLOW_READ && ids.iter().any(|id| all.get(id).is_some_and(|r| !r.2))
-        {
-            drop(all);
-            std::thread::sleep(RETRY_DELAY);
-            all = lock(&self.page_reads);
+    /// The pages of `ino` whose invalidation is queued or under way.
+    pub fn stale_pages(&self, ino: InodeNo) -> ByteRanges {
+        let inodes = lock(&self.inodes);
+        let mut stale = inodes.dropping.get(&ino).cloned().unwrap_or_default();
+        if let Some(queued) = inodes.queue.map.get(&ino) {
+            stale.add(&queued.data);
         }
-        // A READ that has arrived meanwhile waits behind a slow one, so it is skipped too.
-        let is_slow = ids.iter().any(|id| all.contains_key(id));
-        let slow = all
-            .values_mut()
-            .filter(|r| is_slow && r.0 == ino && r.1.end > from);
-        let mut reads = Vec::from_iter(slow);
-        reads.sort_by_key(|(_, range, _)| range.start);
-        for (_, range, must_repeat) in reads {
-            ranges.extend((from < range.start).then_some(from..range.start));
-            from = from.max(range.end);
-            *must_repeat = true;
+        stale
+    }
+
+    /// Queues an invalidation for which a READ waits.
+    pub fn push_urgent(&self, urgent: UrgentInval) {
+        lock(&self.urgent).push_back(urgent);
+        self.urgent_ready.notify_one();
+    }
+
+    /// Blocks until there is an invalidation for which a READ waits.
+    pub fn next_urgent(&self) -> UrgentInval {
+        let mut queue = lock(&self.urgent);
+        loop {
+            match queue.pop_front() {
+                Some(urgent) => return urgent,
+                None => queue = wait(&self.urgent_ready, queue),
+            }
         }
-        ranges.push(from..u64::MAX);
-        ranges
     }
 
     /// Makes reply `id` wait until the kernel's lock of `ino` has been free, which shows that the
@@ -260,6 +261,7 @@ impl Invalidations {
 
     /// Queues an invalidation of the attributes of `ino`, and of its pages from offset `data`.
     pub fn push_inode(&self, ino: InodeNo, data: Option<u64>) {
+        let data = ByteRanges::from_offset(data);
         self.push_inval(ino, InodeInval { data, eof: None });
     }
 
@@ -298,6 +300,13 @@ impl Invalidations {
     pub fn has_entry(&self, parent: InodeNo, name: &[u8]) -> bool {
         let key = (parent, name.to_vec());
         lock(&self.entries).queue.map.contains_key(&key)
+    }
+
+    /// Whether an invalidation of a name in `dir`, and with it of the listing, has yet to end.
+    pub fn has_entry_in(&self, dir: InodeNo) -> bool {
+        let queue = &lock(&self.entries).queue;
+        let mut keys = queue.map.keys().chain(queue.active.keys());
+        keys.any(|(parent, _)| *parent == dir)
     }
 
     /// Makes reply `id` wait for the queued invalidation of `ino`.  Returns false if there is none.
@@ -345,6 +354,9 @@ impl Invalidations {
                 inodes.retries = 0;
             }
             let next = inodes.queue.pop();
+            if let Some((ino, inval)) = &next {
+                inodes.dropping.insert(*ino, inval.data.clone());
+            }
             if next.is_some() && inodes.queue.active.len() == INODE_THREADS {
                 self.inode_threads_busy.notify_one();
             }
@@ -380,6 +392,7 @@ impl Invalidations {
     pub fn inode_done(&self, ino: InodeNo, inval: InodeInval, must_retry: bool) -> Vec<ReqId> {
         let mut inodes = lock(&self.inodes);
         inodes.queue.active.remove(&ino);
+        inodes.dropping.remove(&ino);
         if must_retry {
             inodes.push(ino, inval);
             inodes.retries += 1;
@@ -442,7 +455,10 @@ mod tests {
     #[test]
     fn invalidation_is_retried_until_instantiated() {
         let queue = Invalidations::default();
-        let inval = |data| InodeInval { data, eof: None };
+        let inval = |from| InodeInval {
+            data: ByteRanges::from_offset(from),
+            eof: None,
+        };
         queue.push_inode(A, None);
         queue.push_inode(A, Some(500));
         queue.push_inode(A, Some(100));

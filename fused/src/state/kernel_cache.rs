@@ -20,12 +20,14 @@
 //!
 //! - It invalidates only what the kernel may have cached.
 //! - A remote change makes the inode *uncacheable*.  Its attributes get a zero TTL, so further
-//!   changes need no invalidation, and it is opened for direct I/O, which ignores the cached size.
+//!   changes need no invalidation of those.
 //! - The inode is cacheable again once the kernel has certainly accepted newer attributes.  A reply
 //!   that is discarded after that does no harm: the cached attributes are new enough.
-//! - Stale pages of older handles must still be invalidated.  So a larger size is pushed to the
-//!   kernel before an open or a lock returns.  A smaller size needs a GETATTR, so the thread begins
-//!   a *size check*, which postpones page invalidations until it has asked, for 100 ms at most.
+//! - Stale pages must still be invalidated.  So a larger size is pushed to the kernel before an
+//!   open, a lock or the GETATTR of an open file returns.  A smaller size needs a GETATTR that meets
+//!   no invalidation.  After an open or a lock, the thread therefore begins a *size check*, which
+//!   postpones page invalidations until it has asked, for 100 ms at most.  If its own GETATTR needs
+//!   one, the lookup process asks for it (ops/data/size.rs).
 //!
 //! A thread has one request at a time, so its next request proves that it has processed a reply.
 //! The kernel accepted that reply if the request was sent after the last invalidation.  That is
@@ -36,10 +38,12 @@
 
 use super::access::Access;
 use super::attr_readers::AttrReaders;
+use super::byte_ranges::ByteRanges;
 use super::saved::{Fact, Saved};
 use super::size_bounds::SizeBounds;
 use common::fs::{Attr, InodeNo};
 use std::collections::HashMap;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 /// The smallest page size.  It also serves for larger pages, because a READ covers whole ones.
@@ -61,6 +65,8 @@ pub struct Tick(u64);
 pub struct KernelCache {
     /// The kernel may have cached attributes.
     has_attrs: bool,
+    /// It may have had some when the invalidations in progress were queued.
+    had_attrs: bool,
     /// It has probably discarded them since, because of a local mutation.
     is_changed: bool,
     /// The kernel may have cached pages up to this offset.
@@ -81,6 +87,8 @@ pub struct KernelCache {
     readers: Option<Box<AttrReaders>>,
     /// A lower bound on the kernel's file size.
     pub min_size: u64,
+    /// The remote truncations after which the kernel may still have a larger size.
+    pub truncations: u32,
     /// Unlike `min_size`, these hold at every moment, not only once the queued pushes are done.
     pub size_bounds: SizeBounds,
     /// The index and the size of raftd's last report of the end of the file.
@@ -92,8 +100,8 @@ pub struct KernelCache {
 struct SizeChecks {
     threads: u32,
     until: Option<Instant>,
-    /// A postponed page invalidation: its offset and its deadline.
-    stale: Option<(u64, Instant)>,
+    /// A postponed page invalidation: its pages and its deadline.
+    stale: Option<(ByteRanges, Instant)>,
 }
 
 impl KernelCache {
@@ -168,17 +176,26 @@ impl KernelCache {
         self.pages_end > from
     }
 
-    /// Records a remote change, of data from offset `data`.  Returns whether to notify the kernel.
-    pub fn note_remote_change(&mut self, data: Option<u64>) -> bool {
+    /// Records a remote change, also of the bytes in `data`.  Returns whether to notify the kernel.
+    pub fn note_remote_change(&mut self, data: Option<&Range<u64>>) -> bool {
+        let truncated = data.filter(|it| it.end == u64::MAX);
+        if truncated.is_some_and(|it| self.size_bounds.may_exceed(it.start)) {
+            self.truncations = self.truncations.saturating_add(1);
+        }
         self.uncacheable = true;
         self.generation += 1;
         // The caller invalidates.  A GETATTR must not do so again, or Linux would discard its size.
         self.note_invalidation();
-        self.has_attrs || data.is_some_and(|from| self.has_pages(from))
+        self.has_attrs || data.is_some_and(|it| self.has_pages(it.start))
     }
 
     pub fn has_attrs(&self) -> bool {
         self.has_attrs
+    }
+
+    /// Like `has_attrs`, but also true until their queued invalidation has ended.
+    pub fn may_use_attrs(&self) -> bool {
+        self.has_attrs || self.had_attrs
     }
 
     /// Whether the kernel probably lacks the attributes, and would cache them.
@@ -190,21 +207,22 @@ impl KernelCache {
         self.uncacheable
     }
 
-    /// Records that an invalidation is queued for the kernel: of the attributes, and of the pages
-    /// from offset `data` if that is set.  Linux may then discard attribute replies in flight.
-    pub fn begin_notify(&mut self, data: Option<u64>) {
-        self.has_attrs = false;
+    /// Records that an invalidation is queued for the kernel: of the attributes, and of these
+    /// `pages`.  Linux may then discard attribute replies in flight.
+    pub fn begin_notify(&mut self, pages: &ByteRanges) {
+        self.had_attrs |= std::mem::take(&mut self.has_attrs);
         self.note_invalidation();
         self.generation += 1;
         self.notified = None;
-        if let Some(from) = data {
-            self.pages_end = self.pages_end.min(from / PAGE * PAGE);
+        if let Some(tail) = pages.iter().find(|it| it.end >= self.pages_end) {
+            self.pages_end = self.pages_end.min(tail.start / PAGE * PAGE);
         }
     }
 
     /// Records that the kernel has processed the last queued invalidation, at logical time `at`.
     pub fn note_notified(&mut self, at: Tick) {
         self.notified = Some(at);
+        self.had_attrs = false;
     }
 
     /// Records the start or end of a local mutation.  It can make Linux discard a GETATTR reply,
@@ -283,19 +301,19 @@ impl KernelCache {
         over
     }
 
-    /// Postpones the invalidation of the pages from offset `from` during a size check.  Returns
+    /// Postpones the invalidation of these `pages` during a size check.  Returns
     /// None if the caller must invalidate now, `Some(Some(deadline))` if it must set a timer, and
     /// `Some(None)` if one is already set.
-    pub fn postpone_drop(&mut self, from: u64, now: Instant) -> Option<Option<Instant>> {
+    pub fn postpone_drop(&mut self, pages: &ByteRanges, now: Instant) -> Option<Option<Instant>> {
         let checks = self.size_checks.as_mut()?;
         let checking = checks.threads > 0 && checks.until.is_some_and(|until| until > now);
         match &mut checks.stale {
             Some((old, _)) => {
-                *old = from.min(*old);
+                old.add(pages);
                 Some(None)
             }
             None if checking => {
-                checks.stale = Some((from, now + SIZE_CHECK_MAX));
+                checks.stale = Some((pages.clone(), now + SIZE_CHECK_MAX));
                 Some(Some(now + SIZE_CHECK_MAX))
             }
             None => {
@@ -311,11 +329,16 @@ impl KernelCache {
         checks.is_some_and(|checks| checks.stale.is_some())
     }
 
-    /// Takes the offset of the postponed page invalidation, once all checks end or time out.
-    pub fn take_stale_pages(&mut self, now: Instant) -> Option<u64> {
-        let checks = self.size_checks.as_mut()?;
-        let over = |old: &mut (u64, Instant)| checks.threads == 0 || old.1 <= now;
-        checks.stale.take_if(over).map(|(from, _)| from)
+    /// Whether the postponed page invalidation must go on waiting for a size check.
+    pub fn is_drop_postponed(&self, now: Instant) -> bool {
+        let checks = self.size_checks.as_ref().filter(|it| it.threads > 0);
+        checks.is_some_and(|it| it.stale.as_ref().is_some_and(|(_, until)| now < *until))
+    }
+
+    /// Takes the pages of the postponed invalidation.
+    pub fn take_stale_pages(&mut self) -> Option<ByteRanges> {
+        let (pages, _) = self.size_checks.as_mut()?.stale.take()?;
+        Some(pages)
     }
 
     /// Records that Linux has certainly accepted attributes that were sent at `generation`.  If
@@ -324,6 +347,7 @@ impl KernelCache {
     pub fn confirm(&mut self, generation: u64) {
         if self.generation == generation {
             self.uncacheable = false;
+            self.truncations = 0;
             self.clear_old_access();
         }
     }
@@ -468,22 +492,27 @@ mod tests {
     #[test]
     fn only_cached_state_is_invalidated() {
         let mut cache = KernelCache::new();
-        assert!(!cache.note_remote_change(Some(0)), "nothing is cached");
+        assert!(
+            !cache.note_remote_change(Some(&(0..9000))),
+            "nothing is cached"
+        );
         assert!(!cache.note_attrs_sent(false), "uncacheable");
         assert!(!cache.note_remote_change(None));
         cache.add_pages(5000);
-        assert!(!cache.note_remote_change(None) && !cache.note_remote_change(Some(8192)));
+        assert!(!cache.note_remote_change(None) && !cache.note_remote_change(Some(&(8192..9000))));
         assert!(
-            cache.note_remote_change(Some(8191)),
+            cache.note_remote_change(Some(&(8191..9000))),
             "the end of a cached page"
         );
-        cache.begin_notify(Some(5000));
+        cache.begin_notify(&ByteRanges::of(Some(0..1)));
+        assert!(cache.has_pages(8191), "only the first page is dropped");
+        cache.begin_notify(&ByteRanges::from_offset(Some(5000)));
         assert!(cache.has_pages(4095) && !cache.has_pages(4096));
 
         let mut cache = KernelCache::new();
         assert!(cache.note_attrs_sent(false), "unchanged");
         assert!(cache.note_remote_change(None));
-        cache.begin_notify(None);
+        cache.begin_notify(&ByteRanges::from_offset(None));
         assert!(!cache.note_remote_change(None));
         let mut cache = KernelCache::new();
         assert!(!cache.note_attrs_sent(true), "changed meanwhile");
@@ -501,7 +530,7 @@ mod tests {
         };
         cache.note_attrs_sent(false);
         cache.note_remote_change(None);
-        cache.begin_notify(None);
+        cache.begin_notify(&ByteRanges::from_offset(None));
         cache.note_notified(threads.tick());
         threads.note_attr_reply(1, A, &cache, true, now);
         ask(&mut threads, &mut cache, 1);
@@ -513,7 +542,7 @@ mod tests {
         ask(&mut threads, &mut cache, 1);
         assert!(cache.is_uncacheable(), "changed since");
         threads.note_attr_reply(1, A, &cache, true, now);
-        cache.begin_notify(Some(0));
+        cache.begin_notify(&ByteRanges::from_offset(Some(0)));
         ask(&mut threads, &mut cache, 1);
         assert!(cache.is_uncacheable(), "the reply may be discarded");
         threads.note_attr_reply(1, A, &cache, true, now);

@@ -18,12 +18,14 @@
 pub mod access;
 pub mod attr_readers;
 pub mod backing;
+pub mod byte_ranges;
 pub mod changes;
 pub mod handle;
 pub mod inode;
 pub mod invalidate;
 pub mod kernel_cache;
 pub mod latency;
+pub mod page_reads;
 pub mod page_versions;
 pub mod pending;
 pub mod read_lease;

@@ -64,6 +64,10 @@ impl SizeBounds {
         self.is_min_fixed = true;
     }
 
+    pub fn may_exceed(&self, size: u64) -> bool {
+        self.max > size
+    }
+
     pub fn may_be(&self, size: u64) -> bool {
         (self.min..=self.max).contains(&size)
     }

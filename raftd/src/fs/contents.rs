@@ -90,7 +90,7 @@ impl Execution<'_, '_> {
             }
             inode.touch(self.time);
             self.put_inode(ino, &inode)?;
-            self.file_changed(ino, &inode, Some(offset));
+            self.file_changed(ino, &inode, Some(offset..end));
         }
         let attr = inode.attr(ino);
         Ok(Reply::Written { offset, attr })

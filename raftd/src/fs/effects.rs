@@ -194,11 +194,11 @@ impl DataOp {
 /// A notification about an applied entry, for cache invalidation and for the node's services.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// The inode's attributes have changed and, if `data` is set, its data from that offset on.  The
-    /// data then has this `version`, which is 0 otherwise.
+    /// The inode's attributes have changed and, if `data` is set, those bytes.  Its data then has
+    /// this `version`, which is 0 otherwise.  If the file may have shrunk, `data` ends at u64::MAX.
     Inode {
         ino: InodeNo,
-        data: Option<u64>,
+        data: Option<Range<u64>>,
         version: u64,
     },
     /// The inode has another owner.

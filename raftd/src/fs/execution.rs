@@ -21,6 +21,7 @@ use super::inode::{self, Inode};
 use super::superblock::Superblock;
 use crate::meta::WriteView;
 use common::fs::{FsError, InodeNo, SessionId, Time};
+use std::ops::Range;
 
 /// An operation in progress.  Writes to `tx` take effect at once, so outside a transaction a method
 /// must make all its checks first.  `sup`, `data` and `changes` are kept only on success.
@@ -91,9 +92,9 @@ impl Execution<'_, '_> {
         });
     }
 
-    /// Reports that the attributes of `inode` have changed, and its data from offset `data` on.
-    pub(super) fn file_changed(&mut self, ino: InodeNo, inode: &Inode, data: Option<u64>) {
-        let version = data.map_or(0, |_| inode.data_version);
+    /// Reports that the attributes of `inode` have changed, and the bytes in `data`.
+    pub(super) fn file_changed(&mut self, ino: InodeNo, inode: &Inode, data: Option<Range<u64>>) {
+        let version = data.as_ref().map_or(0, |_| inode.data_version);
         self.notify(Change::Inode { ino, data, version });
     }
 

@@ -94,10 +94,9 @@ impl Execution<'_, '_> {
         } else {
             self.reserve(ino, &mut inode, what.how, &bytes, size)?;
         }
-        // The offset from which the file's data has changed, if it has.
         let changed = match what.how {
-            FallocateMode::Reserve => (size != old).then_some(old),
-            FallocateMode::Punch | FallocateMode::Zero => Some(what.offset.min(old)),
+            FallocateMode::Reserve => (size != old).then_some(old..size),
+            FallocateMode::Punch | FallocateMode::Zero => Some(what.offset.min(old)..bytes.end),
         };
         match changed {
             Some(_) => inode.touch(self.time),

@@ -116,6 +116,27 @@ impl InodeSet {
         }
     }
 
+    /// Adds `other`.  If that gives more ranges than `limit`, the smallest gaps are filled.
+    pub fn add_coarsely(&mut self, other: &InodeSet, limit: usize) {
+        self.add(other);
+        let excess = self.ranges().saturating_sub(limit);
+        if excess > 0 {
+            let pairs = self.0.iter().zip(self.0.iter().skip(1));
+            let mut gaps = Vec::from_iter(pairs.map(|(before, after)| before.end..after.start));
+            gaps.sort_by_key(|gap| gap.end.saturating_sub(gap.start));
+            gaps.into_iter().take(excess).for_each(|it| self.insert(it));
+        }
+    }
+
+    /// The number of inodes in `window`.
+    pub fn count_within(&self, window: &Range<u64>) -> u64 {
+        let overlap = |it: &Range<u64>| {
+            let end = it.end.min(window.end);
+            end.saturating_sub(it.start.max(window.start))
+        };
+        self.0.iter().map(overlap).fold(0, u64::saturating_add)
+    }
+
     pub fn subtract(&mut self, other: &InodeSet) {
         for cut in other.0.iter().filter(|cut| !cut.is_empty()) {
             let sides = self.0.iter().flat_map(|own| {

@@ -67,7 +67,7 @@ impl Execution<'_, '_> {
         inode.mtime = set.mtime.map_or(inode.mtime, |t| self.resolve_time(t));
         inode.ctime = self.time;
         self.put_inode(ino, &inode)?;
-        self.file_changed(ino, &inode, data);
+        self.file_changed(ino, &inode, data.map(|from| from..u64::MAX));
         if inode.uid != owner {
             self.notify(Change::Owner { ino });
         }

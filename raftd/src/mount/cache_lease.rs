@@ -12,21 +12,23 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Serves names and permissions under the cache part of this node's read lease (raft/read_lease/),
-//! and gives the replies their TTLs.
+//! Serves names and attributes under this node's read lease (raft/read_lease/), and gives the
+//! replies their TTLs.
 
 use super::gates::GateState;
 use super::request::MutationRequest;
 use super::{Client, FsResult};
-use crate::env::clock::Instant;
+use crate::env::clock::{Instant, timeout};
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
 use crate::raft::read_lease::{HeldLease, Release, now};
 use common::fs::{Attr, FsError, InodeNo, ReqId};
-use common::msg::{CacheGrant, FsOp, FsRep};
+use common::msg::{CacheGrant, FsOp, FsRep, RaftdToFused};
 use common::sys::mount::CACHES_NAMES;
+use common::timing::CONTACT_CHECK;
 use futures_util::future::{FutureExt, join};
 use std::future::Future;
+use std::pin::pin;
 use std::sync::Arc;
 
 /// Whether a lookup has passed a read barrier, after which any result is current.
@@ -40,6 +42,10 @@ impl Client {
     /// This node's read lease, under which mounts may cache names and permissions.
     pub(super) fn lease(&self) -> &Arc<HeldLease> {
         self.mounts.read_barrier.held_lease()
+    }
+
+    pub(super) fn takes_grants(&self) -> bool {
+        !(self.conf.dirty || self.conf.strict || self.is_dfsctl())
     }
 
     /// Awaits a read barrier, but fails once the quorum is lost: fused can then do without it.
@@ -78,6 +84,35 @@ impl Client {
             };
             let barrier = self.pass_barrier(id, &inodes, deadline);
             if let Err(e) = self.unless_quorum_lost(barrier).await {
+                return self.reply(id, 0, Err(e));
+            }
+        }
+        self.serve_read(id, FsOp::Getattr { ino }, deadline);
+    }
+
+    /// Serves a getattr that must miss no acknowledged change: under the read lease, or else after
+    /// a read barrier.
+    pub(super) async fn serve_getattr_current(
+        self: Arc<Self>,
+        id: ReqId,
+        ino: InodeNo,
+        deadline: Instant,
+    ) {
+        let is_covered = |ino| self.lease().covers_contents(ino, self.applied());
+        if !self.to_global_ino(ino).is_ok_and(is_covered) {
+            let inodes = self.to_inode_set([ino]);
+            let barrier = self.pass_barrier(id, &inodes, deadline);
+            let mut barrier = pin!(self.unless_quorum_lost(barrier));
+            let passed = match timeout(CONTACT_CHECK, &mut barrier).await {
+                Ok(passed) => passed,
+                Err(_) => {
+                    if self.mounts.read_barrier.has_leader_contact() {
+                        self.push(&RaftdToFused::Progress { id });
+                    }
+                    barrier.await
+                }
+            };
+            if let Err(e) = passed {
                 return self.reply(id, 0, Err(e));
             }
         }
@@ -180,13 +215,10 @@ impl Client {
         result: &FsResult,
         index: u64,
     ) -> CacheGrant {
-        // Each grant can delay a change, so none is given that fused would not use.  On OpenBSD, it
-        // needs them only to search a directory.
+        // Each grant can delay a change, so none is given that fused would not use.
         let attrs: Vec<&Attr> = match result {
-            _ if self.conf.dirty || self.conf.strict || self.is_dfsctl() => Vec::new(),
-            Ok(FsRep::Attr(attr) | FsRep::Entry { attr, .. }) if CACHES_NAMES || attr.is_dir() => {
-                vec![attr]
-            }
+            _ if !self.takes_grants() => Vec::new(),
+            Ok(FsRep::Attr(attr) | FsRep::Entry { attr, .. }) => vec![attr],
             Ok(FsRep::Dirents { entries, .. }) => entries
                 .iter()
                 .filter_map(|entry| entry.attr.as_deref())
@@ -206,10 +238,11 @@ impl Client {
         self.grant_gated(gates, (gate.map(global).or(dir), &inodes), gate, index)
     }
 
-    /// Starts to recall the names and permissions that `request` makes stale from the caches of
-    /// mounts, here and on other nodes.  Returns the future to await before proposing it, if any.
+    /// Starts to recall what `request` makes stale from the caches of mounts, here and on other
+    /// nodes.  Returns the future to await before proposing it, if any.
     pub(super) fn begin_local_change(&self, request: &MutationRequest) -> Option<Release> {
-        let (change, here) = self.lease().begin_change(self.id.0, &request.op)?;
+        let contents = self.changed_for_siblings(&request.op);
+        let (change, here) = (self.lease()).begin_change(self.id.0, &request.op, contents)?;
         self.local_changes.lock().insert(request.id, change);
         // These callers are not meant to wait for the leader.
         let is_announced = !request.early && !self.conf.ahead;
@@ -220,8 +253,8 @@ impl Client {
         }
     }
 
-    /// Ends what `begin_local_change` has begun for request `id`, if anything, so that its names
-    /// and permissions may be cached again.  Call this before the reply to any request.
+    /// Ends what `begin_local_change` has begun for request `id`, if anything, so that what it
+    /// changes may be cached again.  Call this before the reply to any request.
     pub(super) fn end_local_change(&self, id: ReqId) {
         let change = self.local_changes.lock().remove(&id);
         if let Some(change) = change {

@@ -12,23 +12,25 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Recalls names and permissions from a mount: from Linux, or on OpenBSD from fused's own cache.
+//! Recalls names and attributes from a mount: from Linux, or on OpenBSD from fused's own cache.
 //!
 //! Linux uses no name in a directory without that directory's attributes, its *gate*
 //! (fused/src/ops/names/linux/gate.rs).  So it is enough that the gates are closed when the lease ends.
 //! Most gates have a long TTL too, and raftd closes them through its own descriptor of the mount.
-//! It also does so if fused does not confirm a recall.
+//! It also does so if fused does not confirm a recall.  fstat(2) passes no gate, so the attributes of
+//! open files are closed likewise.
 
 use super::Client;
 use crate::env::clock::{sleep, timeout};
 use crate::env::task::{block_in_place, spawn};
-use crate::fs::cache_scope::CacheScope;
 use crate::metrics::{LEASE_RECALLS, LEASE_WAITS};
+use crate::peer::wire::LeaseScope;
 use crate::raft::read_lease::{Holder, RENEW_AT, Release, now};
 use crate::util::{Mutex, MutexGuard};
 use common::fs::InodeNo;
 use common::log_debug;
 use common::msg::{CacheGrant, RaftdToFused};
+use common::sys::mount::CACHES_NAMES;
 use common::sys::notifier::Notifier;
 use common::timing::{GATE_MARGIN, KERNEL_SLACK};
 use futures_util::FutureExt;
@@ -132,8 +134,8 @@ impl Client {
         self.lease().remove_holder(self.id.0, ttls_end);
     }
 
-    /// Grants caching of the names in `dir` and the permissions of `inodes`, and returns for how
-    /// long. `gate` is the mount-local number of `dir` if the reply has its attributes.  Its names
+    /// Grants caching of the names in `dir` and the attributes of `inodes`, and returns for how
+    /// long.  `gate` is the mount-local number of `dir` if the reply has its attributes.  Its names
     /// may then be cached until raftd invalidates those attributes.
     pub(super) fn grant_gated(
         &self,
@@ -147,6 +149,7 @@ impl Client {
         }
         let lease = self.lease();
         let mut grant = lease.grant(self.id.0, dir, inodes, index);
+        grant.contents = grant.contents && !self.is_written_by_sibling(inodes);
         let end = grant.names.max(grant.access) + KERNEL_SLACK;
         gates.short_ttls_end = gates.short_ttls_end.max(end);
         // The root's TTL stays short, so that no daemon has to close the paths through it.
@@ -206,9 +209,11 @@ impl Client {
         if !is_suspended && timeout(RECALL_TIMEOUT, confirmed.changed()).await.is_ok() {
             return;
         }
+        let open_files = Vec::from_iter(self.open.lock().keys().copied());
         let left = {
             let mut gates = self.gates.lock();
             gates.last_late = gates.last_late.max(number);
+            gates.open.extend(open_files);
             gates.close_all();
             gates.short_ttls_end.saturating_sub(now())
         };
@@ -220,18 +225,19 @@ impl Client {
 }
 
 impl Holder for Client {
-    /// Tells fused to drop the cached names and permissions in `scope`, and returns a future that
-    /// ends when they are gone.  None if the kernel knows none of those inodes.
-    fn recall(self: Arc<Self>, scope: &CacheScope) -> Option<Release> {
-        let inodes = scope.names.inodes().chain(scope.access.inodes());
+    /// Tells fused to drop what it has cached of `scope`, and returns a future that ends when that
+    /// is gone.  None if the kernel knows none of those inodes.
+    fn recall(self: Arc<Self>, scope: &LeaseScope) -> Option<Release> {
+        let sets = [&scope.cache.names, &scope.cache.access, &scope.contents];
+        let inodes = sets.iter().flat_map(|set| set.inodes());
         let mut inodes = inodes.take(CHECKED_MAX + 1).enumerate();
         let is_known = |ino| self.root() == Some(ino) || self.known.lock().has(ino);
         if !inodes.any(|(at, ino)| at == CHECKED_MAX || is_known(ino)) {
             return None;
         }
         LEASE_RECALLS.add(1);
-        let [names, access] =
-            [&scope.names, &scope.access].map(|set| self.to_local_set(set.clone()).into_ranges());
+        let [names, access, contents] =
+            sets.map(|set| self.to_local_set(set.clone()).into_ranges());
         let (sender, confirmed) = watch::channel(false);
         let mut gates = self.gates.lock();
         gates.last_recall += 1;
@@ -240,17 +246,22 @@ impl Holder for Client {
         self.push(&RaftdToFused::Recall {
             names,
             access,
+            contents,
             number,
         });
         drop(gates);
         Some(self.await_recall(number, confirmed).boxed())
     }
 
-    /// Tells fused when the read lease, under which it caches names and permissions, now ends.
+    /// Tells fused when the read lease, under which it caches, now ends.
     fn note_renewal(&self) {
         // Under this lock, no earlier end can follow a Recall of everything.
-        let _order = self.gates.lock();
+        let mut gates = self.gates.lock();
         let until = self.lease().end();
+        // On OpenBSD, a fused that misses a recall serves its own cache until then.
+        if !CACHES_NAMES && !gates.is_suspended() {
+            gates.short_ttls_end = gates.short_ttls_end.max(until);
+        }
         self.push(&RaftdToFused::CacheLease { until });
     }
 }

@@ -190,13 +190,13 @@ impl Client {
         match change {
             &Change::Inode {
                 ino: global,
-                data,
+                ref data,
                 version,
             } if !own => {
                 if let Some(ino) = known(global) {
                     let msg = RaftdToFused::InvalInode {
                         ino,
-                        data,
+                        data: data.clone(),
                         version,
                         index,
                     };

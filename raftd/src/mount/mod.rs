@@ -89,6 +89,7 @@ mod read_lease;
 mod request;
 mod resume;
 mod session;
+mod siblings;
 mod slow_log;
 pub mod snapshot;
 pub mod subtree;
@@ -273,6 +274,8 @@ struct OpenCount {
     count: u32,
     /// At least one of these opens has succeeded.
     confirmed: bool,
+    /// At least one of them may be for writing (siblings.rs).
+    is_written: bool,
     /// fused has not been sent a descriptor of the backing file.
     lacks_backing: bool,
     /// A mapping has been written back without a write lock, and the file is still open.

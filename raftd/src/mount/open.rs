@@ -169,6 +169,9 @@ impl Client {
         }
         // Count the handle before reading the inode, so that it cannot be released in between.
         let was_open = self.add_handle(ino);
+        if write {
+            self.begin_writing(ino).await;
+        }
         let was_linked = inode::getattr(&self.mounts.view(), ino).is_ok_and(|attr| attr.nlink > 0);
         if !was_linked && !was_open {
             // The removal pins the inode for this mount along with its invalidations.
@@ -237,6 +240,7 @@ impl Client {
                 OpenCount {
                     count,
                     confirmed: true,
+                    is_written: true,
                     lacks_backing: false,
                     has_unlocked_writeback: false,
                 }

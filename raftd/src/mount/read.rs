@@ -195,9 +195,10 @@ impl Client {
             _ => Err(FsError::Unsupported),
         };
         let index = seen.index(|| self.inodes_in_reply(&op, &answer));
-        // The caller sees these attributes whatever the kernel has cached, so older cached data
-        // must be invalidated first.
-        if matches!(op, FsOp::Getattr { .. }) && self.mounts.store.visible_index() > index {
+        // The caller sees this size whatever the kernel has cached, so older cached data must be
+        // invalidated first.
+        let has_size = matches!(op, FsOp::Getattr { .. } | FsOp::LastByte { .. });
+        if has_size && self.mounts.store.visible_index() > index {
             let client = self.clone();
             return run_or_spawn(async move {
                 let until = deadline.min(Instant::now() + INVALIDATION_TIMEOUT);
@@ -336,7 +337,11 @@ impl Client {
             let is_queued = |ino| queued.contains(&ino) || self.mounts.has_pending(ino);
             let is_attr_current =
                 |ino| !self.is_uncertain(ino) && (is_speculating || !is_queued(ino));
-            entry.attr.take_if(|_| !is_attr_current(entry.ino));
+            // The reply has one grant, which a changing inode would take from all others.
+            let is_changing = |ino| self.takes_grants() && self.lease().is_changing(ino);
+            entry
+                .attr
+                .take_if(|_| !is_attr_current(entry.ino) || is_changing(entry.ino));
             if let Some(attr) = entry.attr.as_deref_mut() {
                 *attr = self.to_local_attr(attr.clone());
             }

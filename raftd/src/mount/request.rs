@@ -207,6 +207,9 @@ impl Client {
                         .serve_getattr_leased(id, ino, is_gate, deadline),
                 );
             }
+            FsOp::GetattrCurrent { ino } => {
+                run_or_spawn(self.clone().serve_getattr_current(id, ino, deadline));
+            }
             FsOp::LookupLeased { parent, name } => {
                 run_or_spawn(self.clone().serve_lookup_leased(id, parent, name, deadline));
             }

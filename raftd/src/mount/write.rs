@@ -65,7 +65,7 @@ pub(super) struct Mutation {
 
 impl Client {
     /// Serves a request that changes the file system: converts it to a log operation, and proposes
-    /// it once other mounts have dropped the cached names and permissions that it makes stale.
+    /// it once other mounts have dropped from their caches what it makes stale.
     pub(super) fn mutate(self: &Arc<Self>, request: Request, deadline: Instant) {
         let id = request.id;
         let op = request.op;
@@ -483,6 +483,7 @@ impl Client {
                 if opens {
                     self.add_handle(attr.ino);
                     self.confirm(attr.ino);
+                    self.note_writing(attr.ino);
                 }
                 let attr = self.to_local_attr(attr);
                 FsRep::Entry { attr, created }

@@ -96,7 +96,7 @@ impl Client {
             if let Some(attr) = inode::getattr(&view, global).ok().filter(|it| it.is_file()) {
                 self.control.queue(&RaftdToFused::InvalInode {
                     ino,
-                    data: Some(0),
+                    data: Some(0..u64::MAX),
                     version: attr.data_version,
                     index,
                 });

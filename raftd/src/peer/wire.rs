@@ -256,7 +256,8 @@ pub struct Lease {
     pub except: LeaseScope,
 }
 
-/// How long each part of a lease lasts, from its request.
+/// How long each part of a lease lasts, from its request.  They differ only in a cluster that may
+/// have nodes of release 0.4.0.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct LeaseLengths {
     pub contents: Duration,
@@ -267,6 +268,12 @@ pub struct LeaseLengths {
 pub struct LeaseScope {
     pub contents: InodeSet,
     pub cache: CacheScope,
+}
+
+impl LeaseScope {
+    pub fn is_empty(&self) -> bool {
+        self.contents.is_empty() && self.cache.is_empty()
+    }
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

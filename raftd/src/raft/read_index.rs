@@ -43,7 +43,7 @@ use crate::peer::Peers;
 use crate::peer::wire::{Lease, LeaseLengths, PeerMsg};
 use common::fs::{FsError, NodeId};
 use common::log_debug;
-use common::timing::{HEARTBEAT, LEADER_LEASE, LEADER_LEASE_SLACK, OVERHANG, READ_LEASE};
+use common::timing::{HEARTBEAT, LEADER_LEASE, LEADER_LEASE_SLACK, OVERHANG};
 use openraft::async_runtime::watch::WatchReceiver;
 use std::io;
 use std::sync::Arc;
@@ -57,6 +57,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 /// The pause before a failed request is repeated.
 const RETRY: Duration = Duration::from_millis(50);
+/// Before this cluster version, a new leader may assume that the contents part of its predecessor's
+/// read lease has ended with that node's leader lease.
+const ONE_LENGTH_SINCE: u16 = 20;
 
 // A confirmation survives a lost heartbeat.
 const _: () = assert!(2 * HEARTBEAT.as_millis() < CONFIRM_TIMEOUT.as_millis());
@@ -107,6 +110,15 @@ impl ReadIndex {
 
     pub fn is_leader(&self) -> bool {
         self.leader() == Some(self.leases.peers.me.node)
+    }
+
+    /// Whether this node has just heard from the leader or, as the leader, from a quorum.
+    pub fn has_leader_contact(&self) -> bool {
+        let silence = match confirmed_at(&self.raft, &self.leases) {
+            Some(at) => at.elapsed(),
+            None => self.leases.since_leader_contact(),
+        };
+        silence < LEADER_LEASE
     }
 
     /// Waits until this node has applied every acknowledged change to the inodes in `scope`.  Asks
@@ -258,8 +270,8 @@ pub async fn answer(raft: &Raft, leases: &Leases) -> Option<u64> {
     read_index(raft, leases).await
 }
 
-/// On the leader: grants `node` a read lease for cached names and permissions and, with `contents`,
-/// for all reads.  None if the leader lease has ended or is void, or `node` is no member.
+/// On the leader: grants `node` a read lease.  None if the leader lease has ended or is void, or
+/// `node` is no member.  Only release 0.4.0 asks for a lease without `contents`.
 pub fn grant_lease(raft: &Raft, leases: &Leases, node: NodeId, contents: bool) -> Option<Lease> {
     let (term, is_member) = {
         let m = raft.metrics();
@@ -274,12 +286,14 @@ pub fn grant_lease(raft: &Raft, leases: &Leases, node: NodeId, contents: bool) -
     if is_void || leases.began_transfer(term) || !is_member || store.is_resyncing() {
         return None;
     }
-    let contents = contents_length(&leases.peers, node, left).filter(|_| contents);
+    let length = left + OVERHANG;
+    let is_short = node == leases.peers.me.node && store.cluster_version() < ONE_LENGTH_SINCE;
     let lengths = LeaseLengths {
-        contents: contents.unwrap_or_default(),
-        cache: left + OVERHANG,
+        contents: if is_short { left } else { length },
+        cache: length,
     };
-    let except = leases.granted.grant(raft, store.meta(), node, lengths)?;
+    let granted = &leases.granted;
+    let except = granted.grant(raft, store.meta(), node, length, contents)?;
     // Only now, so that it includes every change that is no longer excluded.
     leases.raise_acked_index(store.log().commit_index());
     let index = leases.acked_index().max(store.visible_index());
@@ -288,17 +302,6 @@ pub fn grant_lease(raft: &Raft, leases: &Leases, node: NodeId, contents: bool) -
         lengths,
         except,
     })
-}
-
-/// How long a lease for `node` may cover the contents of inodes, if `left` remains of the leader
-/// lease.  None if it would be unsafe, or over when it arrives.
-fn contents_length(peers: &Peers, node: NodeId, left: Duration) -> Option<Duration> {
-    if node == peers.me.node {
-        return Some(READ_LEASE.min(left));
-    }
-    let rtt = peers.view(node).filter(|view| view.up)?.round_trip?;
-    // One round trip for this lease to arrive, and one for the next.
-    Some((READ_LEASE + 2 * rtt).min(left + OVERHANG)).filter(|length| *length > rtt)
 }
 
 /// On the leader, the index that a linearizable read must wait for; None if it cannot confirm that

@@ -66,8 +66,8 @@ impl Written {
     /// The data that `cmd` has changed, with its file and new version; None if it has changed none.
     /// `changes` are its effects, and `old_size` is the size of the file before.
     pub fn by(cmd: &Command, changes: &[Change], old_size: u64) -> Option<(InodeNo, u64, Written)> {
-        let (ino, from, version) = changes.iter().find_map(|change| match *change {
-            Change::Inode { ino, data, version } => Some((ino, data?, version)),
+        let (ino, from, version) = changes.iter().find_map(|change| match change {
+            Change::Inode { ino, data, version } => Some((*ino, data.as_ref()?.start, *version)),
             _ => None,
         })?;
         let mask = cmd.op.mask();

@@ -94,8 +94,8 @@ impl UnlockedWriteback {
     /// end of the entry, whose next operation may be the unlock.  Unreadable records give None.
     fn of(store: &Store, cmd: &Command, changes: &[Change]) -> Option<UnlockedWriteback> {
         let origin = cmd.op.mask().and(cmd.origin)?;
-        let (ino, version) = changes.iter().find_map(|change| match *change {
-            Change::Inode { ino, data, version } => data.and(Some((ino, version))),
+        let (ino, version) = changes.iter().find_map(|change| match change {
+            Change::Inode { ino, data, version } => data.as_ref().and(Some((*ino, *version))),
             _ => None,
         })?;
         let v = store.meta.read();

@@ -211,7 +211,17 @@ impl Ops {
         let is_uncovered = is_gate && state.names.gates.lease_left(ino).is_zero();
         let needs_lease =
             checks_access && state.needs_lease && (is_uncovered || !state.is_access_leased(ino));
-        if let Some(attr) = state.cached_attr(ino).filter(|_| !needs_lease) {
+        let is_helper = state.is_lookup_process(cred.uid);
+        let is_linux = state.cache_mode == CacheMode::Kernel;
+        // Linux cannot tell the stat(2) of a directory from a path through it, which must stay
+        // free.  A GETATTR with a fallback is part of a lookup, which has had its barrier.
+        let is_dir = is_root || state.inodes.is_dir(ino);
+        let needs_barrier = !is_dir && !is_helper && fallback.is_none() && !state.is_current(ino);
+        let is_optional = !is_linux || state.inodes.is_open(ino);
+        if let Some(attr) = state
+            .cached_attr(ino)
+            .filter(|_| !needs_lease && !needs_barrier)
+        {
             drop(state);
             return reply(self, Ok(AttrOut::uncached(attr)));
         }
@@ -219,7 +229,7 @@ impl Ops {
         if state.inodes.get(ino).map_or(0, |inode| inode.index) < state.attrs.moved_index {
             state.inodes.clear_cache(ino, Outdated::Attrs);
         }
-        let may_use_cache = !state.strict && !needs_lease;
+        let may_use_cache = !state.strict && !needs_lease && !needs_barrier;
         let inode = state.inodes.get(ino).filter(|_| may_use_cache);
         let recorded = inode.and_then(|inode| Some((inode.cached_attr()?.clone(), inode.index)));
         drop(state);
@@ -241,6 +251,9 @@ impl Ops {
                 out
             });
             state.note_attr_reply(pid, ino, response.index);
+            let has_passed = is_linux && needs_barrier && is_verified;
+            let barriers = &mut state.attrs.barriers;
+            barriers.note_getattr(pid, has_passed.then_some(ino));
             // NotFound: the mounted subtree does not exist.
             if is_root && matches!(out, Ok(_) | Err(FsError::NotFound)) && !state.strict {
                 state.attrs.root_attr = out.as_ref().ok().map(|out| out.attr.clone());
@@ -270,13 +283,18 @@ impl Ops {
             }
             let mut ticket = response.ticket;
             ticket.deadline = ticket.deadline.min(Instant::now() + FALLBACK_TIMEOUT);
-            ops.after_inode_notified(ino, ticket, move |ops, _| {
+            let size = out.as_ref().ok().map(|out| out.attr.size);
+            let finish = move |ops: &Ops, _| {
                 if waits_at_gate && out.is_ok() {
                     ops.pass_gate(pid, ino, |ops, passed| reply(ops, passed.and(out)))
                 } else {
                     reply(ops, out)
                 }
-            });
+            };
+            match size.filter(|_| !is_helper && (is_verified || !needs_barrier)) {
+                Some(size) => ops.prepare_size(ino, size, ticket, finish),
+                None => ops.after_inode_notified(ino, ticket, finish),
+            }
         };
         match recorded {
             Some((attr, index)) => {
@@ -284,20 +302,47 @@ impl Ops {
                 let result = Ok(FsRep::Attr(attr));
                 then(self, Response::local(ticket, index, result), false);
             }
+            None if needs_barrier && is_optional => {
+                self.request_attr_briefly(deadline, cred, ino, Box::new(then));
+            }
             None => {
-                let op = if is_gate {
+                let op = if needs_barrier {
+                    FsOp::GetattrCurrent { ino }
+                } else if is_gate {
                     FsOp::GetattrGate { ino }
                 } else {
                     FsOp::GetattrLeased { ino }
                 };
-                self.request_attr(
-                    deadline,
-                    cred,
-                    (ino, needs_lease.then_some(op)),
-                    Box::new(then),
-                );
+                let op = (needs_barrier || needs_lease).then_some(op);
+                self.request_attr(deadline, cred, (ino, op), Box::new(then));
             }
         }
+    }
+
+    /// Asks raftd for the attributes of `ino` after a read barrier.  On a node that is cut off, the
+    /// last known ones answer, or else raftd's local state.
+    fn request_attr_briefly(&self, deadline: Instant, cred: Cred, ino: InodeNo, then: OnAttr) {
+        self.request_current(cred, ino, move |ops, response| {
+            if let Some(response) = response {
+                let is_verified = response.result.is_ok();
+                return then(ops, response, is_verified);
+            }
+            let mut state = lock(&ops.state);
+            let inode = state.inodes.get(ino);
+            let known = inode.and_then(|it| Some((it.fallback()?.clone(), it.index)));
+            drop(state);
+            match known {
+                Some((attr, index)) => {
+                    let result = Ok(FsRep::Attr(attr));
+                    then(
+                        ops,
+                        Response::local(Ticket::until(deadline), index, result),
+                        false,
+                    );
+                }
+                None => ops.request_attr(deadline, cred, (ino, None), then),
+            }
+        });
     }
 
     /// Asks raftd for the attributes of `ino`.  `leased` is a request that verifies them by a lease

@@ -14,12 +14,14 @@
 
 //! Attributes, extended attributes and permissions.
 
+mod barrier;
 mod getattr;
 mod groups;
 mod revoked;
 mod setattr;
 mod xattr;
 
+use self::barrier::Barriers;
 pub use self::setattr::PendingSetattr;
 use common::fs::{Attr, InodeNo, Statfs};
 use common::msg::FsOp;
@@ -32,6 +34,7 @@ const STATFS_MAX: usize = 256;
 pub(super) struct Attrs {
     statfs: BTreeMap<InodeNo, Statfs>,
     root_attr: Option<Attr>,
+    pub(super) barriers: Barriers,
     /// The index of this mount's last RMDIR or RENAME.  After a concurrent remote rename, that has
     /// changed another directory than the one that Linux had under the name.
     moved_index: u64,

@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! File data: opening, reading and writing.  An open sees all that was closed before on any node
-//! (open.rs, size.rs), and a read sees the earlier writes of this mount (read.rs, write.rs).  A
+//! File data: opening, reading and writing.  An open sees all that is committed (open.rs,
+//! size.rs).  A read sees remote writes in order (read_order.rs), and the earlier writes of this mount (read.rs, write.rs).  A
 //! write is stored, or sync.rs reports its loss.  writeback.rs has the writes of mappings.
 
 mod appends;
@@ -21,6 +21,7 @@ mod open;
 mod open_cache;
 mod read;
 mod read_lease;
+mod read_order;
 mod read_queue;
 mod size;
 mod sparse;

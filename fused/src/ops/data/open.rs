@@ -38,6 +38,10 @@ use std::time::{Duration, Instant};
 /// How long a file that MKNOD has opened waits for OpenBSD's OPEN before it is closed again.
 const PREOPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// With more than this cached, an open counts as a read.  To see the first read and update the
+/// access time then, fused would have to drop all pages.
+const DROPPED_FOR_ATIME_MAX: u64 = 64 << 10;
+
 /// The reply to OPEN.
 #[derive(Clone, Copy)]
 pub struct OpenOut {
@@ -66,17 +70,17 @@ impl State {
     pub(in crate::ops) fn open_handle(&mut self, ino: InodeNo, flags: i32) -> OpenOut {
         let write = flags & libc::O_ACCMODE != libc::O_RDONLY;
         let sync = flags & (libc::O_SYNC | libc::O_DSYNC) != 0 || self.strict;
-        // Use direct I/O where a stale file size in the kernel would do harm: for appends, after a
-        // remote change, and with O_DIRECT, where Linux truncates to that size if a write fails.
+        // Use direct I/O where a stale file size in the kernel would do harm: for appends, and with
+        // O_DIRECT, where Linux truncates to that size if a write fails.
         let inode = self.inodes.get_or_new(ino);
         // A former lock holder could read the pages that this handle caches, without asking fused.
         let has_former_holder = self.handles.has_any_with_lost_lock(ino);
-        let uncacheable = inode.kernel_cache.is_uncacheable() || has_former_holder;
         // Where that would prevent a mapping, the size is pushed to the kernel instead.  That
         // cannot keep an append whole, because the page cache splits it.
         let may_map = self.data.cannot_map_direct && flags & libc::O_ACCMODE != libc::O_WRONLY;
         let appends = flags & libc::O_APPEND != 0 && (write || !may_map);
-        let direct = self.strict || appends || (!may_map && (flags & O_DIRECT != 0 || uncacheable));
+        let prefers_direct = flags & O_DIRECT != 0 || has_former_holder;
+        let direct = self.strict || appends || (!may_map && prefers_direct);
         inode.activate().opens += 1;
         let mut handle = Handle::new(ino, write, sync, direct);
         handle.can_map = flags & libc::O_ACCMODE == libc::O_RDWR;
@@ -183,11 +187,16 @@ impl Ops {
             _ => LookedUp::Unpinned,
         };
         let needs_name = looked_up == LookedUp::Unpinned && !state.may_be_open(ino);
+        let is_current = state.take_passed_barrier(pid, ino);
         drop(state);
         let op = FsOp::Open {
             ino,
             write,
-            looked_up,
+            looked_up: if is_current {
+                LookedUp::Current
+            } else {
+                looked_up
+            },
         };
         self.request(cred, op, move |ops, response| {
             if looked_up == LookedUp::Current {
@@ -333,11 +342,23 @@ impl Ops {
         if let Some(backing) = file.backing {
             state.inodes.set_backing(ino, backing);
         }
-        let suid_cleared = state.inodes.get_or_new(ino).record_unsent(&attr, index);
-        opened.keep_cache = keep_cache && !state.must_see_reads(&self.mount, ino, flags);
+        let is_stale = state.changes.inode_changed_since(ino, index);
+        let inode = state.inodes.get_or_new(ino);
+        let suid_cleared = inode.record_unsent(&attr, index);
+        inode.activate().remote.note_notified(attr.data_version);
+        let is_large = inode.kernel_cache.has_pages(DROPPED_FOR_ATIME_MAX);
+        if !is_stale && inode.is_newest(index) {
+            inode.keep_fallback(&attr);
+        }
+        let is_atime_due = keep_cache && state.must_see_reads(&self.mount, ino, flags);
+        let accessed = is_atime_due && is_large && state.take_atime_due(&self.mount, ino);
+        opened.keep_cache = keep_cache && (is_large || !is_atime_due);
         if state.cache_mode == CacheMode::Fused {
             state.prepare_attr(attr, index);
             state.note_append_flag(pid, ino, flags);
+        }
+        if state.names.gates.is_closing() {
+            self.invalidate_attrs_if_cached(&mut state, ino);
         }
         if suid_cleared {
             self.drop_cached_inode(&mut state, ino, None);
@@ -349,13 +370,14 @@ impl Ops {
             }
             ops.protect_program((ino, opened.fh), cred, flags, move || reply(Ok(opened)));
         };
-        // Other handles may be filling the page cache.  The resulting invalidations can make Linux
-        // discard the size that it fetches, so `sync_size` pushes it.
+        // Only a handle that uses the page cache relies on the kernel's size.
         let active = state.inodes.if_active(ino);
         let is_shared = active.is_some_and(|active| active.opens > 1);
-        let needs_size = is_shared || (state.data.cannot_map_direct && !opened.direct);
-        let needs_size = needs_size && state.cache_mode == CacheMode::Kernel;
+        let needs_size = (is_shared || !opened.direct) && state.cache_mode == CacheMode::Kernel;
         drop(state);
+        if accessed {
+            self.send_oneway(FsOp::Accessed { ino });
+        }
         if needs_size {
             self.sync_size(pid, ino, ticket, then);
         } else {

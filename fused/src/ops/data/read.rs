@@ -113,8 +113,8 @@ impl State {
         self.tracks_atime(mount) && self.inodes.get(ino).is_some_and(|i| i.take_atime_due())
     }
 
-    /// Whether an open with `flags` must drop the page cache, so that fused sees the next read and
-    /// can update the access time.
+    /// Whether a read after an open with `flags` must update the access time, which fused can do
+    /// only if it sees that read.
     pub(in crate::ops) fn must_see_reads(
         &mut self,
         mount: &Mount,
@@ -150,7 +150,14 @@ impl Ops {
     }
 
     /// Handles READ, after the earlier writes that overlap it.  `buffered` is false for direct I/O.
-    pub fn read(&self, cred: Cred, at: FilePos, size: u32, buffered: bool, reply: DataReply) {
+    pub(in crate::ops) fn read(
+        &self,
+        cred: Cred,
+        at: FilePos,
+        size: u32,
+        buffered: bool,
+        reply: DataReply,
+    ) {
         let FilePos { ino, fh, offset } = at;
         let size = size.min(IO_MAX as u32);
         let range = offset..offset.saturating_add(u64::from(size));
@@ -278,6 +285,7 @@ impl Ops {
             }
             match response.result {
                 Ok(FsRep::Data { version, .. }) => {
+                    ops.note_read_version(ino, version);
                     if may_be_mapped {
                         ops.note_page_read(ino, offset, want, version);
                     }
@@ -350,6 +358,9 @@ impl Ops {
         if let Some(fill_id) = read.fill {
             // There is no index.  If the inode has changed, its invalidation will discard the data.
             self.finish_readahead(read.ino, fill_id, read.offset, Some((data, u64::MAX)));
+        }
+        if version > 0 {
+            self.note_read_version(read.ino, version);
         }
         if let Some(known) = read.page_version {
             self.note_page_read(read.ino, read.offset, read.size, version.max(known));

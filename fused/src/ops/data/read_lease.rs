@@ -25,7 +25,7 @@ use crate::state::read_lease::ReadLease;
 use crate::util::{lock, spawn, wait};
 use common::fs::InodeNo;
 use common::msg::{FsOp, FusedToRaftd};
-use common::timing::READ_LEASE;
+use common::timing::OVERHANG;
 use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 const RENEWAL_WAIT: Duration = Duration::from_secs(1);
 
 // raftd learns of the reads under a share before it ends, and so shares the next lease too.
-const _: () = assert!(SWEEP_INTERVAL.as_millis() < READ_LEASE.as_millis());
+const _: () = assert!(SWEEP_INTERVAL.as_millis() < OVERHANG.as_millis());
 
 impl State {
     /// Stores the read lease that raftd has sent.  Without the `pipe`, which shows whether raftd

@@ -12,19 +12,25 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Makes sure that Linux has the current file size after an open or a lock, and postpones page
-//! invalidations that would interfere.  state/kernel_cache.rs explains these *size checks*.
+//! Makes sure that Linux has the current file size after an open, a lock or a GETATTR, and postpones
+//! page invalidations that would interfere.  state/kernel_cache.rs explains these *size checks*.
 
 use crate::ops::errno::errno;
-use crate::ops::request::unexpected_response;
+use crate::ops::request::{FALLBACK_TIMEOUT, unexpected_response};
 use crate::ops::{Locked, OnResume, Ops, Response, State, Ticket};
+use crate::state::CacheMode;
+use crate::state::byte_ranges::ByteRanges;
+use crate::state::inode::SizePush;
 use crate::state::invalidate::InodeInval;
 use crate::state::kernel_cache::PAGE;
 use crate::util::lock;
 use common::fs::{Cred, InodeNo};
 use common::msg::{FsOp, FsRep};
 use nix::errno::Errno;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+/// How long a push waits for further growth of a file whose size no call has asked for.
+const PUSH_DELAY: Duration = Duration::from_millis(20);
 
 /// The size and the last byte of a file, from the response to `LastByte`.
 fn eof_of(response: &Response) -> Result<(u64, u8), Errno> {
@@ -36,6 +42,13 @@ fn eof_of(response: &Response) -> Result<(u64, u8), Errno> {
 }
 
 impl State {
+    /// Whether a handle of `ino` relies on the size that Linux caches.  An SQLite index is private
+    /// to the mount (locks/index.rs).
+    fn uses_kernel_size(&mut self, ino: InodeNo) -> bool {
+        let is_cached = self.cache_mode == CacheMode::Kernel && !self.strict;
+        is_cached && self.inodes.is_open(ino) && !self.is_sqlite_index(ino)
+    }
+
     /// Records that thread `pid` is sent the attributes of `ino` as of log `index`.  This matters
     /// only while a remote change has suspended caching of the inode: caching resumes once the
     /// kernel has accepted attributes that miss no known or pending change (`last`).
@@ -96,11 +109,16 @@ impl Ops {
         }
     }
 
-    /// Invalidates the pages of `ino` from offset `from`, or postpones that during a size check.
-    pub(in crate::ops) fn invalidate_pages(&self, state: &mut State, ino: InodeNo, from: u64) {
+    /// Invalidates these `pages` of `ino`, or postpones that during a size check.
+    pub(in crate::ops) fn invalidate_pages(
+        &self,
+        state: &mut State,
+        ino: InodeNo,
+        pages: ByteRanges,
+    ) {
         let now = Instant::now();
         let inode = state.inodes.get(ino);
-        match inode.and_then(|inode| inode.kernel_cache.postpone_drop(from, now)) {
+        match inode.and_then(|inode| inode.kernel_cache.postpone_drop(&pages, now)) {
             Some(Some(until)) => {
                 state.data.stale_page_waiters.entry(ino).or_default();
                 self.defer_reply(state, Ticket::until(until), move |ops, _| {
@@ -108,20 +126,27 @@ impl Ops {
                 });
             }
             Some(None) => (),
-            None => self.drop_cached_inode(state, ino, Some(from)),
+            None => self.drop_kernel_pages(state, ino, pages),
         }
     }
 
-    /// Queues the postponed page invalidation of `ino` if it is due, and resumes its waiters.
+    /// Queues the postponed page invalidation of `ino` if it is due.
     fn drop_stale_pages(&self, ino: InodeNo) {
+        let mut state = lock(&self.state);
+        let cache = state.inodes.kernel_cache(ino);
+        if !cache.is_some_and(|it| it.is_drop_postponed(Instant::now())) {
+            drop(state);
+            self.end_postponement(ino);
+        }
+    }
+
+    /// Queues the postponed page invalidation of `ino`, if there is one, and resumes its waiters.
+    pub(super) fn end_postponement(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
         // If the kernel has forgotten the inode, it has no pages to drop.
         let cache = state.inodes.kernel_cache(ino);
-        if let Some(cache) = cache.filter(|cache| cache.has_stale_pages()) {
-            let Some(from) = cache.take_stale_pages(Instant::now()) else {
-                return;
-            };
-            self.drop_cached_inode(&mut state, ino, Some(from));
+        if let Some(pages) = cache.and_then(|it| it.take_stale_pages()) {
+            self.drop_kernel_pages(&mut state, ino, pages);
         }
         let deferred = state.data.stale_page_waiters.remove(&ino);
         drop(state);
@@ -205,10 +230,7 @@ impl Ops {
                     return ops.begin_size_check(pid, ino, ticket, then);
                 }
                 (false, false) => {}
-                // Write back a dirty mapping of the last page before the end of the file moves.
-                (true, _) => {
-                    ops.drop_cached_inode(&mut state, ino, Some(min_size.saturating_sub(1)));
-                }
+                (true, _) => ops.write_back_last_page(&mut state, ino, size),
             }
             // A running SETATTR holds the inode lock until the kernel has applied its reply, which
             // may have an outdated size.  Invalidating a name below the inode waits for that lock.
@@ -219,6 +241,103 @@ impl Ops {
             });
             ops.invalidations.defer_for_inode_lock(ino, id);
         });
+    }
+
+    /// Queues the writeback of the page into which a push of `size` stores, if a mapping may have
+    /// changed that.
+    fn write_back_last_page(&self, state: &mut State, ino: InodeNo, size: u64) {
+        if state.inodes.mappable(ino).is_some() {
+            self.drop_kernel_pages(
+                state,
+                ino,
+                ByteRanges::of(Some(size.saturating_sub(1)..size)),
+            );
+        }
+    }
+
+    /// Has the size of an open file pushed soon, since another mount has made it grow.  sendfile(2)
+    /// and mappings never ask for it.
+    pub(in crate::ops) fn follow_size(&self, state: &mut State, ino: InodeNo) {
+        let is_used = state.uses_kernel_size(ino);
+        let Some(active) = state.inodes.if_active(ino).filter(|_| is_used) else {
+            return;
+        };
+        if std::mem::replace(&mut active.remote.size_push, SizePush::Due) != SizePush::Idle {
+            return;
+        }
+        let set = move |state: &mut State, new| {
+            let active = state.inodes.if_active(ino);
+            active.map(|it| std::mem::replace(&mut it.remote.size_push, new))
+        };
+        let pause = Ticket::until(Instant::now() + PUSH_DELAY);
+        self.defer_reply(state, pause, move |ops, _| {
+            if set(&mut lock(&ops.state), SizePush::Running).is_none() {
+                return;
+            }
+            ops.sync_size(0, ino, Ticket::until(ops.deadline()), move |ops, _| {
+                let mut state = lock(&ops.state);
+                if set(&mut state, SizePush::Idle) == Some(SizePush::Due) {
+                    ops.follow_size(&mut state, ino);
+                }
+            });
+        });
+    }
+
+    /// Before a GETATTR shows that `ino` has this `size`: calls `then` once Linux has dropped the
+    /// pages that earlier changes have outdated.  That makes it discard the reply, so an open file
+    /// gets its size in another way: a larger one is pushed, and for a smaller one the lookup process
+    /// calls stat(2).  Neither takes the inode's lock, which lseek(2) holds.
+    pub(in crate::ops) fn prepare_size(
+        &self,
+        ino: InodeNo,
+        size: u64,
+        ticket: Ticket,
+        then: impl OnResume,
+    ) {
+        let mut state = lock(&self.state);
+        let is_used = state.uses_kernel_size(ino);
+        let cache = state.inodes.kernel_cache(ino);
+        let Some(cache) = cache.filter(|it| is_used && it.is_uncacheable()) else {
+            drop(state);
+            return self.after_inode_notified(ino, ticket, then);
+        };
+        let (has_grown, may_have_shrunk) = (size > cache.min_size, cache.truncations > 0);
+        if has_grown {
+            self.write_back_last_page(&mut state, ino, size);
+        }
+        drop(state);
+        self.end_postponement(ino);
+        self.after_queued_invalidation(ino, ticket, move |ops, done| {
+            let then = move |ops: &Ops, done: Result<(), Errno>| match done {
+                Ok(()) if may_have_shrunk => ops.refresh_size(ino, then),
+                done => then(ops, done),
+            };
+            match done {
+                Ok(()) if has_grown => ops.push_eof(0, ino, ticket, then),
+                done => then(ops, done),
+            }
+        });
+    }
+
+    /// Has the lookup process fetch the attributes of `ino`, as it does for a new owner.
+    fn refresh_size(&self, ino: InodeNo, then: impl OnResume) {
+        let ticket = Ticket::until(Instant::now() + FALLBACK_TIMEOUT);
+        let mut state = lock(&self.state);
+        let truncations = state.inodes.kernel_cache(ino).map(|it| it.truncations);
+        let id = self.defer_reply(&mut state, ticket, move |ops, done| {
+            let mut state = lock(&ops.state);
+            let cache = state.inodes.kernel_cache(ino);
+            if let Some(cache) = cache.filter(|it| Some(it.truncations) == truncations) {
+                cache.truncations = 0;
+            }
+            drop(state);
+            then(ops, done);
+        });
+        drop(state);
+        self.invalidations.push_owner(ino);
+        if !self.invalidations.defer_for_all(id) {
+            self.resume_reply(id);
+        }
     }
 
     /// Raises the kernel's file size to the current one, by fetching the last byte from raftd and
@@ -232,16 +351,18 @@ impl Ops {
                 Ok(eof) => eof,
                 Err(e) => return then(ops, Err(e)),
             };
+            // The page at the old end must not show zeros in place of what was appended.
+            ops.end_postponement(ino);
             let mut state = lock(&ops.state);
             if let Some(inode) = state.inodes.get(ino) {
-                inode.kernel_cache.begin_notify(None);
+                inode.kernel_cache.begin_notify(&ByteRanges::default());
                 inode.kernel_cache.raise_min_size(size);
                 // A page that has only this byte is complete, so the kernel does not read it.
                 if size % PAGE == 1 {
                     inode.kernel_cache.add_pages(size);
                 }
             }
-            let data = None;
+            let data = ByteRanges::default();
             let eof = Some((size, last));
             ops.invalidations.push_inval(ino, InodeInval { data, eof });
             drop(state);

@@ -30,6 +30,7 @@
 
 use super::header::{INDEX_HEADER, LOG_HEADER, indexed_end};
 use crate::ops::{AttrOut, OnResume, Ops, Reply, State, Ticket};
+use crate::state::byte_ranges::ByteRanges;
 use crate::state::invalidate::InodeInval;
 use crate::state::saved::{Fact, Saved};
 use crate::util::lock;
@@ -168,9 +169,9 @@ impl Ops {
         if let Some(cache) = cache.filter(|cache| cache.min_size < size) {
             // A push stores a byte.  It goes beyond the end, since connections may use the last page.
             // The next GETATTR or short read corrects the size.
-            let data = Some(size);
+            let data = ByteRanges::from_offset(Some(size));
             let eof = Some((size.saturating_add(1), 0));
-            cache.begin_notify(data);
+            cache.begin_notify(&data);
             cache.raise_min_size(size);
             cache.size_bounds.raise_max(size.saturating_add(1));
             self.invalidations.push_inval(ino, InodeInval { data, eof });

@@ -44,19 +44,23 @@ pub struct ReaddirOut {
 }
 
 impl Ops {
-    /// Opens a directory without asking raftd, once its queued invalidations have reached the
-    /// kernel.  Replies with the handle and whether the kernel may cache the listing: remote
-    /// changes invalidate it, and the kernel sees local ones itself.
+    /// Opens a directory, after a read barrier if it may be changing.  Replies with the handle and
+    /// whether the kernel may cache the listing: remote changes invalidate it, and the kernel sees
+    /// local ones itself.
     pub fn opendir(&self, caller: Caller, ino: InodeNo, reply: Reply<(Fh, bool)>) {
         self.unless_revoked(caller, (ino, READ), reply, move |ops, reply| {
-            ops.open_stream(ino, reply)
+            ops.after_barrier(caller.cred, ino, move |ops, passed| match passed {
+                Ok(()) => ops.open_stream(ino, reply),
+                Err(e) => reply(Err(e)),
+            })
         });
     }
 
-    /// Continues `opendir` after the permission check.  The reply has the new handle, and whether
-    /// the kernel may cache the listing.
+    /// Continues `opendir` once the queued invalidations of the inode have reached the kernel.  That
+    /// of the listing needs the directory's lock, so until it is done, new streams bypass the cache.
     fn open_stream(&self, ino: InodeNo, reply: Reply<(Fh, bool)>) {
         let cacheable = lock(&self.state).kernel_caches_listing(ino);
+        let cacheable = cacheable && !self.invalidations.has_entry_in(ino);
         self.after_inode_notified(ino, Ticket::until(self.deadline()), move |ops, done| {
             reply(done.map(|()| (lock(&ops.state).names.dir_streams.open(ino), cacheable)));
         });

@@ -20,7 +20,7 @@ use crate::parent::ParentSender;
 use crate::raftd;
 use crate::state::saved::Fact;
 use crate::util::lock;
-use common::fs::MountRoot;
+use common::fs::{InodeNo, MountRoot};
 use common::msg::{Claim, FsOp, FusedToParent};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -82,6 +82,9 @@ impl Ops {
         // fused's own caches may name inodes that the kernel has forgotten and that are not claimed.
         state.clear_caches(0);
         state.read_lease = None;
+        state
+            .inodes
+            .end_content_grants(InodeNo(0)..InodeNo(u64::MAX));
         let mut claims = state.claims();
         claims.extend(state.needs_lease.then_some(Claim::Gates));
         drop(state);

@@ -60,13 +60,20 @@ impl<W> Inode<W> {
     pub fn note_local_version(&mut self, version: u64) {
         self.version = Some(version);
         self.newest_version = self.newest_version.max(version);
+        if let Some(remote) = self.remote() {
+            remote.note_notified(version);
+        }
         if let Some(file) = self.mappable() {
             file.pages.note_local_change(version);
         }
     }
 
-    /// Records the data version after a remote change.
+    /// Records the data version after a remote change, whose pages the caller invalidates.
     pub fn note_remote_version(&mut self, version: u64) {
+        self.version = self.version.map(|old| old.max(version));
+        if let Some(remote) = self.remote() {
+            remote.note_notified(version);
+        }
         self.newest_version = self.newest_version.max(version);
         if let Some(file) = self.mappable() {
             file.pages.note_remote_change(version);

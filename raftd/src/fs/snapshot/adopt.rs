@@ -158,7 +158,7 @@ impl Execution<'_, '_> {
         inode.touch(self.time);
         self.put_inode(ino, &inode)?;
         self.notify(Change::Spilled { ino });
-        self.file_changed(ino, &inode, Some(0));
+        self.file_changed(ino, &inode, Some(0..u64::MAX));
         Ok(Reply::Attr(inode.attr(ino)))
     }
 }

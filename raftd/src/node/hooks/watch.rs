@@ -164,7 +164,7 @@ mod tests {
 
     fn write(ino: u64) -> Change {
         let ino = InodeNo(ino);
-        let data = Some(0);
+        let data = Some(0..1);
         let version = 1;
         Change::Inode { ino, data, version }
     }

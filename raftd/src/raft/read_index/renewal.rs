@@ -51,7 +51,7 @@ impl ReadIndex {
     /// otherwise until a lease is wanted.  The pause limits the rate of requests on demand.  `tick`
     /// needs none, since it waits for at least half a heartbeat.
     async fn until_due(&self) {
-        if self.held_lease().wants_contents() {
+        if self.held_lease().has_read_recently() {
             tick(HEARTBEAT).await;
         } else {
             sleep(RETRY).await;
@@ -64,7 +64,7 @@ impl ReadIndex {
     async fn request_lease(&self) -> Option<Lease> {
         let leader = self.leader()?;
         let peers = self.peers();
-        let contents = self.held_lease().wants_contents();
+        let contents = true;
         // This node may have applied a delegation before the leader has.
         self.leases.exclude_delegated();
         let lease = if leader == peers.me.node {

@@ -24,9 +24,8 @@ use crate::fs::op::Op;
 use crate::meta::Meta;
 use crate::metrics::LEASE_WAITS;
 use crate::peer::Peers;
-use crate::peer::wire::{LeaseLengths, LeaseScope, PeerMsg};
+use crate::peer::wire::{LeaseScope, PeerMsg};
 use crate::raft::config::Raft;
-use crate::store::types::LeaderId;
 use crate::util::{Mutex, MutexGuard};
 use common::fs::NodeId;
 use common::timing::{LEADER_LEASE, OVERHANG, READ_LEASE_MAX, with_drift};
@@ -61,15 +60,14 @@ struct Table {
     log: LogProgress,
     /// The last term in which this node has led.
     term: Option<u64>,
-    /// The leader that has logged the last applied entry, and a time after its election.
-    known_leader: Option<(LeaderId, Instant)>,
+    /// The term of the last applied entry.
+    applied_term: Option<u64>,
 }
 
 struct Grant {
     node: NodeId,
     number: u64,
-    contents_until: Instant,
-    cache_until: Instant,
+    until: Instant,
     except: LeaseScope,
 }
 
@@ -126,55 +124,44 @@ impl GrantedLeases {
             let elected = now.max(self.started + LEADER_LEASE);
             table.readers.clear();
             for (&node, _) in m.membership_config.nodes() {
-                // The previous leader has probably failed.  Its own contents part has ended with its
-                // leader lease, and no other leader of its term can have granted one.
-                let followed_until = match table.known_leader {
-                    Some((last, at)) if (last.node_id, last.term + 1) == (node, term) => {
-                        elected.min(at + LEADER_LEASE)
-                    }
-                    _ => elected,
-                };
-                let ends = [followed_until, elected].map(|at| at + with_drift(OVERHANG));
-                table.add(node, ends, LeaseScope::default());
+                table.add(node, elected + with_drift(OVERHANG), LeaseScope::default());
             }
         }
-        let leader = m.last_applied.map(|id| id.leader_id);
-        if table.known_leader.map(|(known, _)| known) != leader {
-            table.known_leader = leader.map(|leader| (leader, now));
-        }
+        table.applied_term = m.last_applied.map(|id| id.leader_id.term);
         table.log = LogProgress {
             logged: m.last_log_index.unwrap_or(0),
             applied: m.last_applied.map_or(0, |id| id.index),
         };
-        table.grants.retain(|grant| now < grant.cache_until);
+        table.grants.retain(|grant| now < grant.until);
         table.readers.retain(|_, (_, at)| now < *at + READER_KEPT);
         table.periods.expire(table.log, now);
         guard
     }
 
-    /// Records a lease of these `lengths` for `node`, and returns what it excludes: all that is
-    /// being changed or is delegated.  None if the metadata cannot be read.
+    /// Records a lease of this `length` for `node`, and returns what it excludes: all that is being
+    /// changed or is delegated, and all contents unless it `has_contents`.  None if the metadata
+    /// cannot be read.
     pub fn grant(
         &self,
         raft: &Raft,
         meta: &Meta,
         node: NodeId,
-        lengths: LeaseLengths,
+        length: Duration,
+        has_contents: bool,
     ) -> Option<LeaseScope> {
         let table = &mut *self.table(raft);
         let v = meta.read();
         let now = Instant::now();
         let cache = table.periods.excluded_for(&v, node).ok()?;
         let mut contents = InodeSet::all();
-        if !lengths.contents.is_zero() {
+        if has_contents {
             let new = || (WriteSet::new(table.proposed_at), now);
             let (write_set, asked_at) = table.readers.entry(node).or_insert_with(new);
             contents = write_set.inodes(&v, table.log, now);
             *asked_at = now;
         }
         let except = LeaseScope { contents, cache };
-        let ends = [lengths.contents, lengths.cache].map(|length| now + with_drift(length));
-        table.add(node, ends, except.clone());
+        table.add(node, now + with_drift(length), except.clone());
         Some(except)
     }
 
@@ -236,16 +223,13 @@ impl GrantedLeases {
 }
 
 impl Table {
-    /// Records a lease of `node` for all but `except`.  `ends` are the ends of its contents part
-    /// and of its cache part.
-    fn add(&mut self, node: NodeId, ends: [Instant; 2], except: LeaseScope) {
-        let [contents_until, cache_until] = ends;
+    /// Records a lease of `node` for all but `except`.
+    fn add(&mut self, node: NodeId, until: Instant, except: LeaseScope) {
         self.last += 1;
         self.grants.push(Grant {
             node,
             number: self.last,
-            contents_until,
-            cache_until,
+            until,
             except,
         });
     }
@@ -259,8 +243,7 @@ impl Table {
         let now = Instant::now();
         let mut conflicts = Conflicts::new();
         // The periods lack the entries of earlier terms, and a resync applies nothing.
-        let applied_term = self.known_leader.map(|(leader, _)| leader.term);
-        let is_behind = applied_term != self.term || store.is_resyncing();
+        let is_behind = self.applied_term != self.term || store.is_resyncing();
         let Excluded { cache, may_divert } =
             self.periods
                 .note_proposed(store.meta(), from, ops, is_behind);
@@ -282,20 +265,20 @@ impl Table {
         let all = InodeSet::all();
         for grant @ Grant { node, except, .. } in &self.grants {
             let written = written.get(node).unwrap_or(&all);
-            if now < grant.contents_until && !except.contents.covers(written) {
+            if !except.contents.covers(written) {
                 let (scope, until) = conflicts
                     .entry(*node)
                     .or_insert((LeaseScope::default(), now));
                 let write_set = self.readers.get_mut(node).map(|(write_set, _)| write_set);
                 scope.contents = write_set.map_or(all.clone(), |it| it.widen(written));
-                *until = grant.contents_until.max(*until);
+                *until = grant.until.max(*until);
             }
             if Some(*node) != from && !except.cache.covers(&cache) {
                 let (scope, until) = conflicts
                     .entry(*node)
                     .or_insert((LeaseScope::default(), now));
                 scope.cache = self.periods.excluded_by(from);
-                *until = grant.cache_until.max(*until);
+                *until = grant.until.max(*until);
             }
         }
         conflicts

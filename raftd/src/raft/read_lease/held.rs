@@ -34,9 +34,9 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// A node renews the contents part for this long after a read, so that even rare reads find it.
+/// A node renews its lease for this long after a read, so that even rare reads find it.
 const RENEWED_FOR: Duration = Duration::from_secs(60);
-/// A cache part that is in use is renewed when less than this is left.
+/// A lease under which mounts cache is renewed when less than this is left.
 pub const RENEW_AT: Duration = Duration::from_millis(400);
 /// Above this many ranges, all contents are excluded.
 const RANGES_MAX: usize = 1024;
@@ -59,14 +59,22 @@ struct State {
     /// The lease holds for state that is as of this log index or later.
     index: u64,
     except: LeaseScope,
-    contents_until: Duration,
-    cache_until: Duration,
+    until: Duration,
+    /// The contents part ends earlier only while the cluster may have a leader of release 0.4.0.
+    /// Mounts then cache contents without recalls, and so see changes only when they are applied.
+    contents_end: Option<Duration>,
     /// For each request in flight: what was given up since, which its reply may not exclude.
     requests: BTreeMap<u64, LeaseScope>,
     last_request: u64,
     reads_until: Duration,
     shares: Shares,
     caches: Caches,
+}
+
+impl State {
+    fn contents_until(&self) -> Duration {
+        self.contents_end.unwrap_or(self.until)
+    }
 }
 
 /// The time on the boot clock, which keeps running during a suspend, so that no lease outlasts one.
@@ -114,13 +122,12 @@ impl HeldLease {
             self.wanted.notify_one();
         }
         state.shares.count_read(now);
-        let is_leased = now < state.contents_until && !state.except.contents.intersects(scope);
+        let is_leased = now < state.contents_until() && !state.except.contents.intersects(scope);
         is_leased.then_some(state.index)
     }
 
-    /// Whether this node has read so recently that its lease should cover the contents of inodes,
-    /// and not only cached names and permissions.
-    pub fn wants_contents(&self) -> bool {
+    /// Whether this node has read so recently that its lease is renewed at each heartbeat.
+    pub fn has_read_recently(&self) -> bool {
         now() < self.state.lock().reads_until
     }
 
@@ -137,9 +144,12 @@ impl HeldLease {
     /// Gives up `scope` of this node's lease at the leader's request, and waits until no mount uses
     /// it.
     pub async fn narrow(&self, scope: &LeaseScope) {
-        let scope = limited(scope);
+        let mut scope = limited(scope);
         self.exclude(&scope);
-        if let Some(released) = self.release(&scope.cache, None) {
+        if self.state.lock().contents_end.is_some() {
+            scope.contents = InodeSet::default();
+        }
+        if let Some(released) = self.release(&scope, None) {
             released.await;
         }
     }
@@ -149,7 +159,7 @@ impl HeldLease {
     pub fn begin_request(&self) -> Option<u64> {
         let state = &mut *self.state.lock();
         let now = now();
-        (now < state.reads_until || state.cache_until < now + RENEW_AT).then(|| {
+        (now < state.reads_until || state.until < now + RENEW_AT).then(|| {
             state.last_request += 1;
             state
                 .requests
@@ -176,15 +186,18 @@ impl HeldLease {
             return;
         }
         let mut except = limited(&except);
-        self.recall_for_renewal(&except.cache).await;
+        let [contents, length] = [lengths.contents, lengths.cache].map(|it| it.min(READ_LEASE_MAX));
+        let contents_end = (contents < length).then_some(asked + contents);
+        self.recall_for_renewal(&except, contents_end.is_none())
+            .await;
         let mut state = self.state.lock();
         if let Some(narrowed) = state.requests.get(&number) {
             add(&mut except, narrowed);
             state.number = number;
             state.index = index;
             state.except = except;
-            state.contents_until = asked + lengths.contents.min(READ_LEASE_MAX);
-            state.cache_until = asked + lengths.cache.min(READ_LEASE_MAX);
+            state.until = asked + length;
+            state.contents_end = contents_end;
         }
         drop(state);
         self.holders.note_renewal();
@@ -246,9 +259,9 @@ mod tests {
     #[test]
     fn one_read_wants_a_lease_and_many_share_it() {
         let held = HeldLease::default();
-        assert!(!held.wants_contents());
+        assert!(!held.has_read_recently());
         held.check(&InodeSet::all());
-        assert!(held.wants_contents() && !(0..100).any(|_| held.is_worth_sharing()));
+        assert!(held.has_read_recently() && !(0..100).any(|_| held.is_worth_sharing()));
         held.count_shared_reads(100);
         assert!(held.is_worth_sharing());
     }

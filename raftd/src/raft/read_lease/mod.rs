@@ -25,13 +25,13 @@
 //!                   --- LeaseNarrowed -->    once no mount uses that
 //! ```
 //!
-//! | Part     | Covers                         | Except       | A mount gets             | Recalled by    |
-//! | -------- | ------------------------------ | ------------ | ------------------------ | -------------- |
-//! | contents | all that can be read of inodes | write_set.rs | a share (held/shares.rs) | closing a pipe |
-//! | cache    | existing names and permissions | periods.rs   | TTLs (held/caches.rs)    | a message      |
+//! | Part     | Covers                         | Except       | A mount gets                         |
+//! | -------- | ------------------------------ | ------------ | ------------------------------------ |
+//! | contents | all that can be read of inodes | write_set.rs | grants, and a share (held/shares.rs) |
+//! | cache    | existing names and permissions | periods.rs   | grants (held/caches.rs)              |
 //!
-//! Writes and creates leave the cache part in force.  The contents part ends sooner, because a failed
-//! holder delays nearly every change until then.
+//! Both parts end together.  Writes and creates leave the cache part in force, so a path stays
+//! cached while the files on it change.
 //!
 //! A node's own changes do not narrow its cache part: it recalls them from its mounts itself.  Nor
 //! do they narrow its contents part if they are self-contained (fs/footprint.rs), renames or links.

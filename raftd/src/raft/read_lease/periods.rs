@@ -18,9 +18,10 @@
 //! second at least, since the same directory is likely to change again.
 
 use super::proposed::Proposed;
-use super::write_set::{APPEND_TIME_MAX, LogProgress, fill_blocks};
+use super::write_set::{APPEND_TIME_MAX, LogProgress};
 use crate::env::clock::Instant;
 use crate::fs::cache_scope::CacheScope;
+use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
 use crate::fs::{delegation, revoked, session};
 use crate::meta::{Meta, MetaResult, View};
@@ -30,6 +31,10 @@ use std::time::Duration;
 
 /// Changes are collected in periods of this length.
 const PERIOD: Duration = Duration::from_millis(500);
+/// Once this many inodes in an aligned block of numbers have changed, the block is excluded.
+/// `rm -r` and `chmod -R` then wait for the other nodes only a few times in each block.
+const BLOCK_CHANGES: u64 = 4;
+const BLOCK: u64 = 256;
 
 #[derive(Default)]
 pub struct Periods(VecDeque<Period>);
@@ -122,6 +127,19 @@ impl Periods {
         Excluded {
             cache: scope,
             may_divert: proposed.may_divert,
+        }
+    }
+}
+
+/// For each range in `new`: adds its whole aligned block of inode numbers to `changed`, if
+/// `BLOCK_CHANGES` inodes of that block are there already.  The others are likely to follow.
+fn fill_blocks(changed: &mut InodeSet, new: &InodeSet) {
+    let ranges = new.clone().into_ranges().into_iter();
+    for range in ranges.filter(|it| it.end < u64::MAX) {
+        let start = range.start / BLOCK * BLOCK;
+        let block = start..start.saturating_add(BLOCK);
+        if changed.count_within(&block) >= BLOCK_CHANGES {
+            changed.insert(block);
         }
     }
 }

@@ -44,16 +44,18 @@ use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Class, Op};
 use crate::fs::{Change, batch, delegation, revoked};
 use crate::meta::{Meta, MetaError, View};
+use std::ops::Range;
 use std::time::Duration;
 
 /// By this time after its submission, a proposal is in the log.
 pub(super) const APPEND_TIME_MAX: Duration = Duration::from_secs(1);
-/// A set with more ranges than this is replaced by the set of all inodes.
+/// A set with more ranges than this also gets the inodes between the closest ones.
 const RANGES_MAX: usize = 256;
-/// Once this many inodes in an aligned block of numbers have changed, the block is excluded.  tar(1),
-/// `rm -r` and `chmod -R` then wait for the other nodes only a few times in each block.
-const BLOCK_CHANGES: usize = 4;
-const BLOCK: u64 = 256;
+/// The inodes within one of these distances of a changed one are excluded with it, if one in
+/// `DENSITY` of them has changed.  tar(1), `rm -r` and `chmod -R` then wait for the other nodes
+/// only a few times after their first 16 files, and fewer changing files cost no other its cache.
+const DISTANCES: [u64; 3] = [1024, 256, 64];
+const DENSITY: u64 = 8;
 
 /// The last index of the leader's log, and its applied index.
 #[derive(Clone, Copy, Default)]
@@ -65,6 +67,8 @@ pub struct LogProgress {
 pub struct WriteSet {
     /// The inodes of the current period.  Until a lease is requested: all, which needs no upkeep.
     scope: InodeSet,
+    /// Those of them that existed and have really changed.
+    changed: InodeSet,
     /// The inode numbers that were unallocated when the period began.  Any noted write includes them.
     unallocated: InodeSet,
     /// The inodes to which the node's own renames and links may have given a new name.
@@ -76,6 +80,7 @@ pub struct WriteSet {
 
 struct Period {
     scope: InodeSet,
+    changed: InodeSet,
     renamed: InodeSet,
     logged: Option<Instant>,
     /// An upper bound on the indexes of the period's entries.
@@ -88,6 +93,7 @@ impl WriteSet {
     pub fn new(logged: Option<Instant>) -> WriteSet {
         WriteSet {
             scope: InodeSet::all(),
+            changed: InodeSet::default(),
             unallocated: InodeSet::all(),
             renamed: InodeSet::default(),
             logged,
@@ -116,6 +122,7 @@ impl WriteSet {
         self.unallocated = or_all(delegation::unallocated(v));
         Period {
             scope: std::mem::replace(&mut self.scope, or_all(delegated(v))),
+            changed: std::mem::take(&mut self.changed),
             renamed: std::mem::take(&mut self.renamed),
             logged: self.logged,
             last: u64::MAX,
@@ -168,7 +175,10 @@ impl WriteSet {
                 op => note(op),
             }
         }
-        self.renamed.add_within(&renamed, RANGES_MAX);
+        self.renamed.add_coarsely(&renamed, RANGES_MAX);
+        let mut existing = changed.clone();
+        existing.subtract(&self.unallocated);
+        self.changed.add_coarsely(&existing, RANGES_MAX);
         if uses_names {
             changed.add(&self.renamed);
             if let Some(closed) = &self.closed {
@@ -187,14 +197,13 @@ impl WriteSet {
         InodeSet::all()
     }
 
-    /// Adds `changed` to the set, with each block of inode numbers in which several have changed.
+    /// Adds `changed` to the set, with the neighbors of each inode around which many have changed.
     /// Returns the whole set, which a node whose lease covers `changed` must give up, so that it is
     /// asked less often.
     pub fn widen(&mut self, changed: &InodeSet) -> InodeSet {
-        let mut wider = self.scope.clone();
-        wider.subtract(&self.unallocated);
-        fill_blocks(&mut wider, changed);
-        self.add(&wider);
+        let mut recent = self.changed.clone();
+        self.closed.iter().for_each(|it| recent.add(&it.changed));
+        self.add(&neighbors(changed, &recent));
         self.add(changed);
         self.scope.clone()
     }
@@ -214,13 +223,13 @@ impl WriteSet {
         if let Some(closed) = &self.closed {
             let renamed = intersection(&named, &closed.renamed);
             let changed = intersection(&named, &closed.scope);
-            self.renamed.add_within(&renamed, RANGES_MAX);
+            self.renamed.add_coarsely(&renamed, RANGES_MAX);
             self.add(&changed);
         }
     }
 
     fn add(&mut self, scope: &InodeSet) {
-        self.scope.add_within(scope, RANGES_MAX);
+        self.scope.add_coarsely(scope, RANGES_MAX);
     }
 }
 
@@ -255,23 +264,23 @@ fn intersection(one: &InodeSet, other: &InodeSet) -> InodeSet {
     inside
 }
 
-/// For each range in `new`: adds its whole aligned block of inode numbers to `changed`, if
-/// `BLOCK_CHANGES` inodes of that block are there already.  The others are likely to follow.
-pub(super) fn fill_blocks(changed: &mut InodeSet, new: &InodeSet) {
-    for range in new
-        .clone()
-        .into_ranges()
-        .into_iter()
-        .filter(|it| it.end < u64::MAX)
-    {
-        let start = range.start / BLOCK * BLOCK;
-        let block = start..start.saturating_add(BLOCK);
-        let ranges = changed.clone().into_ranges().into_iter();
-        let within = ranges.flat_map(|it| it.start.max(block.start)..it.end.min(block.end));
-        if within.count() >= BLOCK_CHANGES {
-            changed.insert(block);
+/// The inodes around `new` ones that are likely to follow, judging by those that have `changed`.
+fn neighbors(new: &InodeSet, changed: &InodeSet) -> InodeSet {
+    let mut neighbors = InodeSet::default();
+    let ranges = new.clone().into_ranges().into_iter();
+    for Range { start, .. } in ranges.filter(|it| it.end < u64::MAX) {
+        let is_dense = |distance: &u64| {
+            changed.count_within(&around(start, *distance)) * DENSITY >= 2 * distance
+        };
+        if let Some(distance) = DISTANCES.into_iter().find(is_dense) {
+            neighbors.insert(around(start, distance));
         }
     }
+    neighbors
+}
+
+fn around(number: u64, distance: u64) -> Range<u64> {
+    number.saturating_sub(distance)..number.saturating_add(distance)
 }
 
 /// Treats unreadable metadata as "all inodes", the safe answer for what a read lease excludes.

@@ -47,6 +47,7 @@ use common::edit::Edit;
 use common::fs::{Attr, InodeNo, ReqId};
 use common::log_warnx;
 use common::msg::FsOp;
+use common::timing::GATE_MARGIN;
 use nix::errno::Errno;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -72,6 +73,8 @@ pub struct Gates {
     pub(in crate::ops::names) is_enabled: bool,
     /// See `RaftdToFused::CacheLease`.
     pub(in crate::ops::names) lease: Ttl,
+    /// Gates and open files must be closed before that lease ends, and have not been yet.
+    pub(in crate::ops::names) must_close: bool,
     /// For how long that is known to cover the names in each directory.
     pub(in crate::ops::names) covered: BTreeMap<InodeNo, Ttl>,
     /// The gates whose TTL outlasts the lease.
@@ -212,6 +215,15 @@ impl Gates {
     /// recalling them first.
     pub fn has_lapsed(&self) -> bool {
         self.is_enabled && self.lease.is_zero()
+    }
+
+    pub fn has_lease(&self) -> bool {
+        !self.lease.is_zero()
+    }
+
+    /// Whether gates are in use and their lease ends so soon that none may stay open.
+    pub fn is_closing(&self) -> bool {
+        self.is_enabled && self.lease.left() <= GATE_MARGIN
     }
 
     /// Whether the lookup process was recently asked to look up a stale name, and may still be at

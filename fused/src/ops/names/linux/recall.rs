@@ -14,6 +14,7 @@
 
 //! Opens and closes gates (gate.rs) as the read lease allows.  raftd/src/mount/gates.rs is the
 //! other side.  Both close all gates before the lease ends, so either may be stopped.
+//! fstat(2) passes no gate, so the attributes of open files are closed with them.
 
 use crate::ops::{Ops, State, Ticket};
 use crate::state::ttl::Ttl;
@@ -55,7 +56,7 @@ pub(in crate::ops) fn start(ops: &Arc<Ops>) {
         loop {
             let gates = &state.names.gates;
             let left = gates.lease.left().saturating_sub(GATE_MARGIN);
-            if gates.open.is_empty() {
+            if !gates.must_close {
                 state = wait(&ops.gates_opened, state);
             } else if left.is_zero() {
                 ops.close_gates(&mut state);
@@ -74,6 +75,11 @@ impl Ops {
         let is_linux = state.cache_mode == CacheMode::Kernel;
         gates.is_enabled = is_linux;
         gates.lease = Ttl::until(until);
+        let has_lease = gates.has_lease();
+        if is_linux && has_lease && !std::mem::replace(&mut gates.must_close, true) {
+            self.gates_opened.notify_one();
+        }
+        state.attrs.barriers.is_cut_off &= !has_lease;
     }
 
     /// Returns the TTL for the reply to a GETATTR of `dir`: the long one if raftd's `grant` lasts
@@ -87,22 +93,21 @@ impl Ops {
         ttl: Ttl,
     ) -> Ttl {
         let gates = &mut state.names.gates;
-        let is_leased = gates.lease.left() > GATE_MARGIN;
-        if grant.names != CacheGrant::UNTIL_CLOSED || ttl.is_zero() || !is_leased {
+        if grant.names != CacheGrant::UNTIL_CLOSED || ttl.is_zero() || gates.is_closing() {
             return ttl;
-        }
-        if gates.open.is_empty() {
-            self.gates_opened.notify_one();
         }
         gates.open.insert(dir);
         Ttl::after(TTL)
     }
 
-    /// Queues an invalidation of the attributes of each directory whose TTL outlasts the lease.
+    /// Queues an invalidation of the attributes of each open gate and each open file.
     /// Returns those for which one is now queued, so that the caller can wait for them.
     fn close_gates(&self, state: &mut State) -> Vec<InodeNo> {
         let mut open = Vec::from_iter(std::mem::take(&mut state.names.gates.open));
-        open.retain(|dir| self.invalidate_attrs_if_cached(state, *dir));
+        if std::mem::take(&mut state.names.gates.must_close) {
+            open.extend(state.inodes.open_files());
+        }
+        open.retain(|ino| self.invalidate_attrs_if_cached(state, *ino));
         open
     }
 
@@ -134,9 +139,14 @@ impl Ops {
     }
 
     /// Handles Recall, which raftd sends before a change.  It ends the grants for the names in the
-    /// directories `names` and for the permissions of the inodes `access`, both given as ranges of
-    /// inode numbers.  Answers Recalled once the kernel has dropped the affected attributes.
-    pub(in crate::ops) fn recall(&self, names: &[Range<u64>], access: &[Range<u64>], number: u64) {
+    /// directories `names`, for the permissions of the inodes `access`, and for the `contents` of
+    /// others, all given as ranges of inode numbers.  Answers Recalled once the kernel has dropped
+    /// the affected attributes.
+    pub(in crate::ops) fn recall(
+        &self,
+        [names, access, contents]: [&[Range<u64>]; 3],
+        number: u64,
+    ) {
         let mut state = lock(&self.state);
         let mut closed = Vec::new();
         for range in names.iter().filter(|range| !range.is_empty()) {
@@ -177,10 +187,27 @@ impl Ops {
             state.add_stale_file(file);
             closed.push(file);
         }
+        let is_linux = state.cache_mode == CacheMode::Kernel;
+        for range in contents.iter().filter(|range| !range.is_empty()) {
+            let range = InodeNo(range.start)..InodeNo(range.end);
+            for file in state.inodes.end_content_grants(range) {
+                if is_linux && self.recall_attrs(&mut state, file) {
+                    state.names.gates.add_stale_file(file);
+                    closed.push(file);
+                }
+            }
+        }
         drop(state);
         self.after_all_notified(closed, move |ops| {
             ops.control.send(&FusedToRaftd::Recalled { number });
         });
+    }
+
+    /// Queues an invalidation of the attributes of `file`, if the kernel may still use any.  Returns
+    /// whether it may until that is done.
+    fn recall_attrs(&self, state: &mut State, file: InodeNo) -> bool {
+        let cache = state.inodes.kernel_cache(file);
+        cache.is_some_and(|it| it.may_use_attrs()) && self.invalidate_attrs_if_cached(state, file)
     }
 
     /// Has the names of `ino` expired, and returns their directories.  Without a LOOKUP, Linux checks

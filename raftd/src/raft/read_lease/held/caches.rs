@@ -12,14 +12,14 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The names and permissions that mounts cache under the cache part, and their recall before a
-//! change by any node (mount/gates.rs).  fused's overview explains why those two suffice.
+//! What mounts cache under the lease, and its recall before a change by any node (mount/gates.rs).
 
-use super::{HeldLease, RENEW_AT, State, now};
+use super::{HeldLease, RENEW_AT, State, add, now};
 use crate::env::clock::sleep;
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
+use crate::peer::wire::LeaseScope;
 use crate::util::Mutex;
 use common::fs::InodeNo;
 use common::msg::CacheGrant;
@@ -36,7 +36,7 @@ pub type Release = BoxFuture<'static, ()>;
 pub trait Holder: Send + Sync {
     /// Makes the mount drop what it has cached of `scope`.  Returns the wait for that; None if it
     /// has nothing of `scope`.
-    fn recall(self: Arc<Self>, scope: &CacheScope) -> Option<Release>;
+    fn recall(self: Arc<Self>, scope: &LeaseScope) -> Option<Release>;
     /// Tells the mount that the lease has a new end.
     fn note_renewal(&self);
 }
@@ -50,7 +50,7 @@ pub(super) struct Caches {
     /// The end of the TTLs that the previous raftd, or a lost holder, may have given.
     pub inherited: Duration,
     /// What the holders have given up when the lease was accepted.
-    recalled: CacheScope,
+    recalled: LeaseScope,
     /// The pending changes by this node, in the order of their start.
     local: BTreeMap<u64, Pending>,
     last_local: u64,
@@ -59,9 +59,10 @@ pub(super) struct Caches {
 }
 
 struct Pending {
-    scope: CacheScope,
-    /// The client whose kernel follows the change by itself.
-    own: Option<u64>,
+    scope: LeaseScope,
+    client: u64,
+    /// The kernel of `client` does not follow the change of names by itself.
+    moves_name: bool,
     began: Duration,
 }
 
@@ -86,6 +87,12 @@ impl Drop for LocalChange {
     }
 }
 
+impl State {
+    fn is_changing(&self, ino: InodeNo) -> bool {
+        self.contents_end.is_none() && self.except.contents.contains(ino)
+    }
+}
+
 impl Holders {
     /// The mounts that cache, except the client `exempt`.
     fn all_but(&self, exempt: Option<u64>) -> Vec<Arc<dyn Holder>> {
@@ -96,7 +103,7 @@ impl Holders {
 
     /// Makes all mounts but `exempt` drop `scope` from their caches, and returns the waits for
     /// that.  `scope` must be excluded from new grants already.
-    fn recall(&self, scope: &CacheScope, exempt: Option<u64>) -> Vec<Release> {
+    fn recall(&self, scope: &LeaseScope, exempt: Option<u64>) -> Vec<Release> {
         let holders = self.all_but(exempt).into_iter();
         holders.filter_map(|holder| holder.recall(scope)).collect()
     }
@@ -111,10 +118,10 @@ impl HeldLease {
     /// renewal if the lease ends soon.
     fn is_covered(&self, state: &State, scope: &CacheScope, index: u64) -> bool {
         let now = now();
-        if state.cache_until < now + RENEW_AT {
+        if state.until < now + RENEW_AT {
             self.wanted.notify_one();
         }
-        now < state.cache_until && state.index <= index && !state.except.cache.intersects(scope)
+        now < state.until && state.index <= index && !state.except.cache.intersects(scope)
     }
 
     /// Whether `scope`, as of log `index`, misses no change that another node has acknowledged.
@@ -123,9 +130,22 @@ impl HeldLease {
         self.is_covered(&self.state.lock(), scope, index)
     }
 
-    /// Until when the mount `client` may cache the names in `dir` and the permissions of `inodes`,
-    /// as read at `index`, unless they are recalled.  A time is zero if the lease does not cover
-    /// them, or a change by this node may have outdated them.
+    /// Whether the contents of `ino`, as of log `index`, miss no change that another node has
+    /// acknowledged.  Also asks for a renewal if the lease ends soon.
+    pub fn covers_contents(&self, ino: InodeNo, index: u64) -> bool {
+        let state = self.state.lock();
+        self.is_covered(&state, &CacheScope::access(ino), index) && !state.is_changing(ino)
+    }
+
+    /// Whether another node may be changing `ino`, so that no mount may cache its contents.
+    pub fn is_changing(&self, ino: InodeNo) -> bool {
+        let state = self.state.lock();
+        now() < state.until && state.is_changing(ino)
+    }
+
+    /// Until when the mount `client` may cache the names in `dir`, and the permissions and contents
+    /// of `inodes`, as read at `index`, unless they are recalled.  Nothing is granted that the lease
+    /// does not cover, or that a change by this node may have outdated.
     pub fn grant(
         &self,
         client: u64,
@@ -135,30 +155,41 @@ impl HeldLease {
     ) -> CacheGrant {
         let state = self.state.lock();
         let may_cache = |scope: CacheScope| {
-            let mut changes = state.caches.local.values();
+            let is_unknown = |it: &&Pending| it.client != client || it.moves_name;
+            let mut changes = state.caches.local.values().filter(is_unknown);
             self.is_covered(&state, &scope, index)
                 && index >= state.caches.local_index
-                && !changes.any(|it| it.own != Some(client) && it.scope.intersects(&scope))
+                && !changes.any(|it| it.scope.cache.intersects(&scope))
+        };
+        let is_changing = |&ino: &InodeNo| {
+            let mut changes = state.caches.local.values();
+            state.is_changing(ino)
+                || changes.any(|it| it.client != client && it.scope.contents.contains(ino))
         };
         let names = dir.is_some_and(|dir| may_cache(CacheScope::names(InodeSet::of([dir]))));
         let access = inodes.iter().all(|ino| may_cache(CacheScope::access(*ino)));
-        let until = state.cache_until.saturating_sub(KERNEL_SLACK);
+        let until = state.until.saturating_sub(KERNEL_SLACK);
         CacheGrant {
             names: until * u32::from(names),
             access: until * u32::from(access),
+            contents: access && !inodes.iter().any(is_changing),
         }
     }
 
-    /// When the lease on cached names and permissions ends, on the boot clock; zero if it covers
-    /// nothing.
+    /// When the lease ends, on the boot clock; zero if mounts may cache nothing under it.
     pub fn end(&self) -> Duration {
         let state = self.state.lock();
-        state.cache_until * u32::from(!state.except.cache.access.is_all())
+        state.until * u32::from(!state.except.cache.access.is_all())
     }
 
     /// Registers the mount `client` as one that caches, so that it gets recalls and renewals.
     pub fn add_holder(&self, client: u64, holder: Arc<dyn Holder>) {
         self.holders.0.lock().insert(client, holder);
+    }
+
+    /// Whether a mount other than `client` caches.
+    pub fn has_other_holder(&self, client: u64) -> bool {
+        self.holders.0.lock().keys().any(|id| *id != client)
     }
 
     /// Unregisters the mount `client`.  Its kernel can no longer be asked to drop its cache, so
@@ -172,7 +203,7 @@ impl HeldLease {
 
     /// Recalls `scope` from the caches of all mounts but `exempt`.  The returned future also
     /// outwaits the TTLs that cannot be recalled.  None if there is nothing to wait for.
-    pub(super) fn release(&self, scope: &CacheScope, exempt: Option<u64>) -> Option<Release> {
+    pub fn release(&self, scope: &LeaseScope, exempt: Option<u64>) -> Option<Release> {
         if scope.is_empty() {
             return None;
         }
@@ -184,18 +215,26 @@ impl HeldLease {
     }
 
     /// Before a new lease is accepted: recalls what it excludes (`except`) from the mounts' caches,
-    /// unless that was done for the present lease.
-    pub(super) async fn recall_for_renewal(&self, except: &CacheScope) {
-        let (mut new, old) = {
+    /// unless that was done for the present lease.  Contents are recalled only `with_contents`.
+    pub(super) async fn recall_for_renewal(&self, except: &LeaseScope, with_contents: bool) {
+        let mut new = except.clone();
+        if !with_contents {
+            new.contents = InodeSet::default();
+        }
+        let old = {
             let mut state = self.state.lock();
-            state.except.cache.add(except);
-            let old = std::mem::replace(&mut state.caches.recalled, except.clone());
-            (except.clone(), old)
+            add(&mut state.except, &new);
+            // From now on, contents are granted and recalled as under the new lease.
+            if let Some(end) = state.contents_end.take_if(|_| with_contents) {
+                state.until = end;
+            }
+            std::mem::replace(&mut state.caches.recalled, new.clone())
         };
+        new.contents.subtract(&old.contents);
         // A recall of all permissions has left those of files in the kernels.
-        if !old.access.is_all() && !new.access.is_all() {
-            new.names.subtract(&old.names);
-            new.access.subtract(&old.access);
+        if !old.cache.access.is_all() && !new.cache.access.is_all() {
+            new.cache.names.subtract(&old.cache.names);
+            new.cache.access.subtract(&old.cache.access);
         }
         if !new.is_empty() {
             join_all(self.holders.recall(&new, None)).await;
@@ -203,21 +242,30 @@ impl HeldLease {
     }
 
     /// Before the mount `client` proposes `op`: recalls what `op` changes from this node's other
-    /// mounts, as the leader does for other nodes.  Returns a guard that prevents new TTLs for
-    /// that, and any wait for the recall.  None if `op` makes no cache wrong.
+    /// mounts, as the leader does for other nodes.  That includes the contents of the `changed`
+    /// inodes.  Returns a guard that prevents new grants for those and for the inodes that may be
+    /// `created`, and any wait for the recall.  None if `op` makes no cache wrong.
     pub fn begin_change(
         self: &Arc<Self>,
         client: u64,
         op: &Op,
+        (changed, created): (InodeSet, InodeSet),
     ) -> Option<(LocalChange, Option<Release>)> {
-        let scope = Some(CacheScope::changed_by(op)).filter(|scope| !scope.is_empty())?;
-        // Linux keeps the TTL of a name that it moves to another directory.
-        let own = (op.edit().dirs().count() <= 1).then_some(client);
-        let change = Pending {
+        let scope = LeaseScope {
+            contents: changed,
+            cache: CacheScope::changed_by(op),
+        };
+        if scope.is_empty() {
+            return None;
+        }
+        let mut change = Pending {
             scope: scope.clone(),
-            own,
+            client,
+            // Linux keeps the TTL of a name that it moves to another directory.
+            moves_name: op.edit().dirs().count() > 1,
             began: now(),
         };
+        change.scope.contents.add(&created);
         let mut state = self.state.lock();
         state.caches.last_local += 1;
         let held = self.clone();
@@ -241,8 +289,8 @@ impl HeldLease {
         let changes = state.caches.local.values();
         for change in changes.take_while(|it| it.began + age <= now) {
             let mut wider = slow.clone();
-            wider.add(&change.scope.names);
-            wider.add(&change.scope.access);
+            wider.add(&change.scope.cache.names);
+            wider.add(&change.scope.cache.access);
             if !wider.is_all() {
                 slow = wider;
             }

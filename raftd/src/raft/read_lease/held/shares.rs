@@ -82,7 +82,7 @@ impl HeldLease {
     pub fn share(&self, client: u64, applied: u64) -> Option<SharedLease> {
         let state = &mut *self.state.lock();
         let number = state.number;
-        let until = state.contents_until;
+        let until = state.contents_until();
         let pipes = &mut state.shares.pipes;
         let has_share = pipes.get(&client).is_some_and(|(of, _)| *of == number);
         if has_share || until <= now() || state.except.contents.is_all() || state.index > applied {
