@@ -530,10 +530,10 @@ fn repeated_lookups_are_cached() {
     let ops = ["lookup", "getattr", "readdir"];
     let before = ops.map(|op| m.raftd.asked(op));
     all();
-    // The absence of a name is not cached.
+    // The absence of a name is not cached.  The mock has no gates, so OPENDIR asks for a barrier.
     let [lookup, getattr, readdir] = before;
     let now = ops.map(|op| m.raftd.asked(op));
-    assert_eq!(now, [lookup + 1, getattr, readdir]);
+    assert_eq!(now, [lookup + 1, getattr + 1, readdir]);
 }
 
 #[test]
@@ -552,10 +552,8 @@ fn page_cache_survives_close() {
     assert!(read(b"theirs"));
     assert!(!read(b"theirs"));
     m.raftd.write("f", 0, b"change");
-    // Direct I/O is used until the kernel has confirmed the new size.
     assert!(read(b"change"));
-    assert!(read(b"change"));
-    wait_until("the pages are used again", || !read(b"change"));
+    assert!(!read(b"change"), "the new pages are kept");
     let f = OpenOptions::new().write(true).open(m.path("f")).unwrap();
     f.write_all_at(b"ours..", 0).unwrap();
     drop(f);

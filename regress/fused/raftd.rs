@@ -145,6 +145,7 @@ fn name_of(op: &FsOp) -> &'static str {
         FsOp::Walk { .. } => "walk",
         FsOp::DirPath { .. } => "path",
         FsOp::Getattr { .. } | FsOp::GetattrLeased { .. } | FsOp::GetattrGate { .. } => "getattr",
+        FsOp::GetattrCurrent { .. } => "getattr",
         FsOp::Setattr { .. } => "setattr",
         FsOp::Readlink { .. } => "readlink",
         FsOp::Create { .. } => "create",
@@ -330,6 +331,7 @@ impl MockRaftd {
                 FusedToRaftd::Resume => {
                     let until = Duration::from_secs(u32::MAX.into());
                     self.send(&RaftdToFused::Lease { until }, None, &[]);
+                    self.send_cache_lease(&self.state());
                     self.send(&RaftdToFused::Resumed { index: 0 }, None, &[]);
                 }
                 FusedToRaftd::Retried => self.state().is_resumed = true,
@@ -377,6 +379,7 @@ impl MockRaftd {
         let has_barrier = match op {
             FsOp::Open { looked_up, .. } => looked_up != LookedUp::Current,
             FsOp::GetattrLeased { ino } => !state.is_leased(&[Scope::Access(ino)]),
+            FsOp::GetattrCurrent { .. } => !state.is_leased(&[]),
             // The lease does not cover a missing name.
             FsOp::LookupLeased { parent, ref name } => !state
                 .find(parent, name)
@@ -392,6 +395,7 @@ impl MockRaftd {
         if has_barrier || op.is_mutation() {
             let withheld = state.withheld.iter_mut().flat_map(std::mem::take);
             withheld.for_each(|msg| self.send(&msg, None, &[]));
+            self.send_cache_lease(state);
         }
         match &op {
             FsOp::Release { ino } => return state.release(*ino),
@@ -712,6 +716,17 @@ impl MockRaftd {
     pub fn quorum(&self, quorum: bool) {
         self.state().has_quorum = quorum;
         self.send(&RaftdToFused::Quorum(quorum), None, &[]);
+        self.send_cache_lease(&self.state());
+    }
+
+    /// Tells fused on OpenBSD whether it may use its own cache of files.  On Linux this would enable
+    /// the gates, which the mock lacks.
+    fn send_cache_lease(&self, state: &State) {
+        if !state.caches_names && state.gets_ttls {
+            let seconds = u32::MAX * u32::from(state.is_leased(&[]));
+            let until = Duration::from_secs(seconds.into());
+            self.send(&RaftdToFused::CacheLease { until }, None, &[]);
+        }
     }
 
     /// From now on fused gets no backing files, and must read through raftd.
@@ -752,7 +767,7 @@ impl MockRaftd {
             FsOp::Setattr { ino, set, .. } => set.size.map(|size| (*ino, version, size..u64::MAX)),
             _ => None,
         });
-        let inode = |ino: InodeNo, data: Option<u64>| {
+        let inode = |ino: InodeNo, data: Option<Range<u64>>| {
             let inval = RaftdToFused::InvalInode {
                 ino,
                 data,
@@ -768,12 +783,14 @@ impl MockRaftd {
                 lost,
                 index,
             });
-            inode(parent, Some(0));
+            inode(parent, Some(0..u64::MAX));
         };
         match &op {
             _ if quietly => (),
-            FsOp::Write { ino, offset, .. } => inode(*ino, Some(*offset)),
-            FsOp::Setattr { ino, set, .. } => inode(*ino, set.size),
+            FsOp::Write { ino, offset, .. } => {
+                inode(*ino, Some(*offset..offset + data.len() as u64))
+            }
+            FsOp::Setattr { ino, set, .. } => inode(*ino, set.size.map(|size| size..u64::MAX)),
             FsOp::Setxattr { ino, .. } | FsOp::Removexattr { ino, .. } => inode(*ino, None),
             FsOp::Rename {
                 parent,
@@ -803,6 +820,7 @@ impl MockRaftd {
                 .iter()
                 .for_each(|msg| self.send(msg, None, &[])),
         }
+        self.send_cache_lease(&state);
         if let Ok(FsRep::Written { .. }) = &rep {
             // A remote write can move inline data to a backing file.
             if let FsOp::Write { ino, .. } = op
@@ -1163,9 +1181,7 @@ impl State {
     /// Records the inodes in a response, and grants the TTLs that raftd would.
     fn grant(&mut self, op: &FsOp, rep: &FsRep) -> CacheGrant {
         let inodes = match rep {
-            FsRep::Attr(attr) | FsRep::Entry { attr, .. } if self.caches_names || attr.is_dir() => {
-                vec![attr.ino]
-            }
+            FsRep::Attr(attr) | FsRep::Entry { attr, .. } => vec![attr.ino],
             FsRep::Dirents { entries, .. } => entries
                 .iter()
                 .filter_map(|entry| Some(entry.attr.as_ref()?.ino))
@@ -1189,12 +1205,17 @@ impl State {
                 self.caches_names.then_some(Scope::Names(*parent))
             }
             FsOp::Getattr { .. } | FsOp::GetattrLeased { .. } | FsOp::LookupCurrent { .. } => None,
+            FsOp::GetattrCurrent { .. } => None,
             _ => return CacheGrant::default(),
         };
-        let access = Vec::from_iter(inodes.into_iter().map(Scope::Access));
+        // The mock cannot recall permissions, and OpenBSD needs only those of directories.
+        let is_used =
+            |ino: &InodeNo| self.caches_names || self.get(*ino).is_ok_and(|it| it.attr.is_dir());
+        let access = Vec::from_iter(inodes.into_iter().filter(is_used).map(Scope::Access));
         CacheGrant {
             names: self.grants.grant(names.as_slice()),
             access: self.grants.grant(&access),
+            contents: true,
         }
     }
 
@@ -1203,7 +1224,7 @@ impl State {
             FsOp::Getattr { ino } | FsOp::GetattrLeased { ino } | FsOp::Read { ino, .. } => *ino,
             FsOp::WaitPending { ino } | FsOp::Close { ino } | FsOp::Fsync { ino } => *ino,
             FsOp::Getxattr { ino, .. } | FsOp::Listxattr { ino } => *ino,
-            FsOp::Seek { ino, .. } => *ino,
+            FsOp::Seek { ino, .. } | FsOp::GetattrCurrent { ino } => *ino,
             FsOp::Open { ino, .. } => *ino,
             FsOp::Lookup { parent, name } | FsOp::LookupLeased { parent, name } => {
                 match self.find(*parent, name) {
@@ -1533,9 +1554,10 @@ impl State {
                 let last = last.first().copied().unwrap_or(0);
                 FsRep::LastByte { size, last }
             }
-            FsOp::Getattr { ino } | FsOp::GetattrLeased { ino } | FsOp::GetattrGate { ino } => {
-                FsRep::Attr(self.get(*ino)?.attr.clone())
-            }
+            FsOp::Getattr { ino }
+            | FsOp::GetattrLeased { ino }
+            | FsOp::GetattrGate { ino }
+            | FsOp::GetattrCurrent { ino } => FsRep::Attr(self.get(*ino)?.attr.clone()),
             FsOp::Setattr { ino, set, .. } => {
                 if let Some(size) = set.size {
                     self.resize(*ino, size)?;

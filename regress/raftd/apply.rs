@@ -148,9 +148,9 @@ impl Tree {
         inode::getattr(&self.meta.read(), ino).unwrap()
     }
 
-    /// The notification that the file has got its present data, from `offset` on.
-    fn data_change(&self, ino: InodeNo, offset: u64) -> Change {
-        let data = Some(offset);
+    /// The notification that the file has got its present data in these `bytes`.
+    fn data_change(&self, ino: InodeNo, bytes: std::ops::Range<u64>) -> Change {
+        let data = Some(bytes);
         let version = self.attr(ino).data_version;
         Change::Inode { ino, data, version }
     }
@@ -886,7 +886,7 @@ fn small_files_stay_inline() {
     let (outcome, effects) = t.write_at(f, WriteAt::Offset(3), b"abc");
     let attr = t.attr(f);
     assert_eq!(outcome, Ok(Reply::Written { offset: 3, attr }));
-    assert_eq!(effects.changes, [t.data_change(f, 3)]);
+    assert_eq!(effects.changes, [t.data_change(f, 3..6)]);
     assert_eq!(effects.data, []);
     assert_eq!(t.inline(f), b"\0\0\0abc");
     assert_eq!(t.attr(f).blocks, 8);
@@ -930,7 +930,7 @@ fn larger_files_spill() {
     assert_eq!(effects.data, want);
     let want = [
         Change::Spilled { ino: f },
-        t.data_change(f, INLINE_MAX as u64),
+        t.data_change(f, INLINE_MAX as u64..t.attr(f).size),
     ];
     assert_eq!(effects.changes, want);
     let a = t.attr(f);
@@ -1046,7 +1046,7 @@ fn preallocation() {
         len,
     };
     assert_eq!(e.data, [zero(100, 8093)]);
-    assert_eq!(e.changes, [t.data_change(f, 100)]);
+    assert_eq!(e.changes, [t.data_change(f, 100..8193)]);
     assert_eq!(blocks(&t, f), 3);
     let e = t.effects(fallocate(f, Punch, 0..9100, true));
     assert_eq!(e.data, [zero(0, 12288)]);

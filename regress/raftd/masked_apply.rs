@@ -37,7 +37,7 @@ fn an_inline_file_keeps_its_other_bytes_and_its_size() {
     let f = t.make(create(ROOT, "f"));
     t.write(f, 0, 8).0.unwrap();
     let (_, effects) = write_ends(&mut t, f, 1, 3);
-    assert_eq!(effects.changes, [t.data_change(f, 1)]);
+    assert_eq!(effects.changes, [t.data_change(f, 1..4)]);
     assert_eq!(t.inline(f), b"xMxMxxxx");
     let (_, effects) = write_ends(&mut t, f, 6, B);
     assert_eq!(effects.data, [], "the payload alone must not spill it");
