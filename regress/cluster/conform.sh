@@ -14,7 +14,7 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 # conform.sh [option ...]: runs regress/conform on three nodes, once for each round-trip time
-# in DELAYS.  With 30 ms, races are frequent.  The options go to the program; without any,
+# in DELAYS.  With 40 ms, races are frequent.  The options go to the program; without any,
 # a short selection runs.
 # On OpenBSD this needs neither python3 nor perl.  URING=yes calls through io_uring.
 
@@ -94,7 +94,7 @@ quick_far() {
 }
 
 failed=
-for delay in $(echo "${DELAYS:-0 30}" | tr ' ' '\n' | sort -n); do
+for delay in $(echo "${DELAYS:-0 40}" | tr ' ' '\n' | sort -n); do
 	[ "$delay" -eq 0 ] || set_delay "$delay"
 	echo "round-trip time $delay ms; node $(leader) leads"
 	if [ $# -gt 0 ]; then

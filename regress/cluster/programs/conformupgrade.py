@@ -14,7 +14,8 @@
 
 """conformupgrade.py: the conformance program passes while a cluster of the last release is upgraded
 node by node, once for each round-trip time in DELAYS.  Each release commits early under a leader of
-the other."""
+the other.  Beside old nodes only close-to-open is required; the checks of coherence run once the
+cluster version has risen."""
 
 # cluster_up 3 -o "grpid yes"
 
@@ -37,6 +38,7 @@ DELAYS = [int(delay) for delay in os.environ.get("DELAYS", "30").split()]
 NODES = (1, 2, 3)
 # From this round-trip time on, in milliseconds, a follower must find an early commit worthwhile.
 DISTANT = 30
+# What the last release guarantees too.
 CHECKS = (
     "visible-create",
     "visible-rename",
@@ -70,9 +72,9 @@ def form_old_cluster(delay):
     ctl("wait", *NODES)
 
 
-def conform():
-    options = ["-g", "-t", str(2 * LIMIT), "-r", "1", "-n", "4", "-j", str(len(CHECKS))]
-    for name in CHECKS:
+def conform(checks=CHECKS):
+    options = ["-g", "-t", str(2 * LIMIT), "-r", "1", "-n", "4", "-j", str(len(checks))]
+    for name in checks:
         options += ["-c", name]
     subprocess.run([f"{BIN}/conform", *options, *MOUNTS], check=True)
 
@@ -139,6 +141,7 @@ def upgrade_cluster(delay):
     conform_during(finish_upgrade, 3)
     with committing_early(delay):
         conform()
+    conform(["coherent"])
 
     for node in NODES:
         same(logged(node, ": frame: "), 0, "undecodable messages", node)

@@ -43,9 +43,18 @@ fn a_local_directory_conforms() {
     let except = "-x /rare -x outage -x fallocate -x setxattr -x visible-sync -x durable";
     let mut args = vec!["-j", "8", "-n", "10", "-v", "10", "-e", "true"];
     args.extend(except.split(' '));
+    args.extend(["-x", "coherent"]);
     let (status, text) = conform("local", &args);
     assert_eq!(status, Some(0), "{text}");
     assert!(text.contains(" passed, 0 failed, "), "{text}");
+}
+
+/// Has only one round, because each waits for its files to be quiet.
+#[test]
+fn a_local_directory_is_coherent() {
+    let (status, text) = conform("coherent", &["-r", "1", "-n", "10", "-c", "coherent"]);
+    assert_eq!(status, Some(0), "{text}");
+    assert!(text.ends_with("2 passed, 0 failed, 0 skipped\n"), "{text}");
 }
 
 #[test]

@@ -15,6 +15,7 @@
 //! The list of checks.
 
 mod append;
+mod coherent;
 mod dotdot;
 mod durable;
 mod exclusive;
@@ -89,6 +90,7 @@ pub fn all() -> Vec<Check> {
         dotdot::checks(),
         append::checks(),
         table::checks(),
+        coherent::checks(),
         exclusive::checks(),
         groups::checks(),
         snapshot::checks(),

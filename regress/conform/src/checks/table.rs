@@ -214,7 +214,7 @@ pub const ROWS: &[Row] = &[
     Row {
         name: "chmod",
         before: Before::File,
-        visible: Visible::Shortly,
+        visible: Visible::OnReturn,
         needs: Needs::Nothing,
         change: |dir| {
             closed(
@@ -226,7 +226,7 @@ pub const ROWS: &[Row] = &[
     Row {
         name: "chown",
         before: Before::File,
-        visible: Visible::Shortly,
+        visible: Visible::OnReturn,
         needs: Needs::Root,
         change: |dir| {
             closed(std::os::unix::fs::chown(dir.join("f"), Some(OWNER), None).during("chown"))
@@ -236,7 +236,7 @@ pub const ROWS: &[Row] = &[
     Row {
         name: "utimes",
         before: Before::File,
-        visible: Visible::Shortly,
+        visible: Visible::OnReturn,
         needs: Needs::Nothing,
         change: |dir| {
             let time = TimeVal::new(TIME, 0);
