@@ -270,9 +270,8 @@ def again(i):
 processes(12, again)
 
 # --- the storm
-# ESTALE: a directory that another node has moved, while a rename between two
-# directories is under way at this one.  Linux gives up at once in its dcache
-# (__d_unalias), and tries again once.
+# ESTALE: Linux repeats a call only once, and meanwhile another node can move a
+# further directory of its path (fused/src/ops/names/linux/moves.rs).
 MAY = {errno.ESTALE, errno.ENOENT, errno.EEXIST, errno.ENOTEMPTY, errno.ENOTDIR, errno.EISDIR, errno.EINVAL, errno.EPERM}
 os.mkdir(f"{A}/storm")
 everywhere("storm")

@@ -94,7 +94,9 @@ impl Filesystem for Device {
         let reply = self.ops.interruptible(call(req), reply);
         let caller = self.caller(req);
         let file = (inode(ino), fh.is_some());
-        self.ops.getattr(caller, file, is_resent(req), reply);
+        let is_resent = is_resent(req);
+        let serve = move |ops: &Ops| ops.getattr(caller, file, is_resent, reply);
+        self.ops.after_moves(caller.pid, inode(ino), serve);
     }
 
     fn statx(

@@ -23,6 +23,7 @@ use crate::state::access::Access;
 use crate::util::lock;
 use common::fs::{Fh, InodeNo, Statfs, Time};
 use common::lock::LockInfo;
+use nix::errno::Errno;
 use std::sync::Arc;
 
 /// The result of an operation.
@@ -179,9 +180,14 @@ impl Ops {
     ) -> Reply<T> {
         let ops = self.clone();
         let tracked = self.track(call, kind, reply);
-        Box::new(move |result| match tracked.take() {
-            Some(reply) => reply(result),
-            None => clean_up(&ops, result.ok()),
+        Box::new(move |result| {
+            if matches!(result, Err(Errno::ESTALE)) {
+                ops.note_estale(call.pid);
+            }
+            match tracked.take() {
+                Some(reply) => reply(result),
+                None => clean_up(&ops, result.ok()),
+            }
         })
     }
 }

@@ -104,6 +104,9 @@ impl Ops {
             return self.invalidate_name(parent, name, lost);
         }
         let lost = lost.filter(|ino| known && state.inodes.is_known(*ino));
+        if let Some(dir) = lost.filter(|ino| state.inodes.is_dir(*ino)) {
+            state.names.gates.moves.note_lost_name(dir, parent);
+        }
         let dentries = &mut state.names.dentries;
         let is_older = dentries.get(parent, name).is_some_and(|d| d.index < index);
         if let Some(ino) = lost.filter(|_| is_older) {

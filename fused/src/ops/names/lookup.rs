@@ -16,7 +16,7 @@
 
 use crate::ops::errno::{errno, lookup_errno};
 use crate::ops::request::attr_of;
-use crate::ops::{AsOf, AttrOut, Caller, Dentry, Ops, Reply};
+use crate::ops::{AsOf, AttrOut, Caller, Dentry, Ops, Reply, Ticket};
 use crate::state::access::EXECUTE;
 use crate::state::ttl::Ttl;
 use crate::state::{CacheMode, SHORT_TTL};
@@ -58,6 +58,17 @@ pub(super) struct Lookup {
     pub name: Vec<u8>,
     tries: u32,
     pub reply: Reply<EntryOut>,
+}
+
+/// How a LOOKUP that has found its name is answered (linux/moves.rs).
+pub(super) enum Found {
+    /// With the entry.
+    InPlace,
+    /// With the entry, after `Ops::prepare_restart`.  If the kernel refuses the move, it restarts the
+    /// call by itself.
+    MayBeRefused,
+    /// With ESTALE, after `Ops::prepare_restart`.
+    Restart,
 }
 
 impl Ops {
@@ -193,12 +204,30 @@ impl Ops {
                     lookup.tries -= 1;
                     ops.request_lookup(lookup, is_leased);
                 }
-                Ok(attr) => ops.reply_found(lookup, attr, as_of),
+                Ok(attr) => ops.reply_unless_moved(lookup, attr, as_of, response.ticket),
                 Err(FsError::Stale | FsError::NotFound) => ops.reply_missing(lookup, as_of.index),
                 Err(FsError::NoQuorum) if is_leased => ops.request_lookup(lookup, false),
                 Err(e) => ops.reply_unanswered(lookup, errno(e)),
             }
         });
+    }
+
+    /// Replies with `attr`, unless it is a moved directory for which the caller must wait (moves.rs).
+    /// The request's `ticket` keeps the changes since `as_of` on record while the reply is deferred.
+    fn reply_unless_moved(&self, lookup: Lookup, attr: Attr, as_of: AsOf, ticket: Ticket) {
+        let pid = lookup.caller.pid;
+        let parent = lookup.parent;
+        match self.check_found(lookup.caller, Dentry::new(parent, &lookup.name), &attr) {
+            Found::InPlace => self.reply_found(lookup, attr, as_of),
+            Found::MayBeRefused => {
+                self.prepare_restart(pid, parent, ticket, move |ops| {
+                    ops.reply_found(lookup, attr, as_of)
+                });
+            }
+            Found::Restart => {
+                self.prepare_restart(pid, parent, ticket, |_| (lookup.reply)(Err(Errno::ESTALE)))
+            }
+        }
     }
 
     fn reply_found(&self, lookup: Lookup, attr: Attr, as_of: AsOf) {

@@ -59,9 +59,14 @@ impl Ops {
             return reply(Err(errno(e)));
         }
         let parent = at.parent;
+        let pid = caller.pid;
+        // Linux does not repeat bind(2).
+        let is_socket = matches!(op, FsOp::Mknod { mode, .. } if mode & S_IFMT == libc::S_IFSOCK);
+        if !is_socket && self.must_give_way(pid, parent, false) {
+            return self.restart_change(pid, parent, |_| reply(Err(Errno::ESTALE)));
+        }
         let name = at.name.to_vec();
         let done = op.clone();
-        let pid = caller.pid;
         self.send_create(caller, parent, op, move |ops, response| {
             let entry = ops.finish_entry(pid, &done, Dentry::new(parent, &name), response);
             reply(ops.retry_stale_once(pid, entry, Errno::ENOENT));
@@ -187,6 +192,9 @@ impl Ops {
         }
         if let Err(e) = self.end_walk(caller.pid, None, Errno::EROFS) {
             return then(self, Err(e));
+        }
+        if self.must_give_way(caller.pid, at.parent, false) {
+            return self.restart_change(caller.pid, at.parent, |ops| then(ops, Err(Errno::ESTALE)));
         }
         self.send_create_file(Create {
             caller,
@@ -320,8 +328,15 @@ impl Ops {
         if let Err(e) = op.edit().names().try_for_each(|(_, name)| check_name(name)) {
             return reply(Err(errno(e)));
         }
-        let done = op.clone();
         let pid = caller.pid;
+        let holds_mutex =
+            matches!(op, FsOp::Rename { parent, new_parent, .. } if parent != new_parent);
+        if let Some((dir, _)) = op.edit().names().next()
+            && self.must_give_way(pid, dir, holds_mutex)
+        {
+            return self.restart_change(pid, dir, |_| reply(Err(Errno::ESTALE)));
+        }
+        let done = op.clone();
         self.end_lookups(pid, &op);
         let then = move |ops: &Ops, response: Response<'_>| {
             if response.result.is_ok() {

@@ -66,6 +66,14 @@ impl Walks {
             .or_else(|| self.older.get_mut(&pid))
     }
 
+    /// Records that a change of a name by thread `pid` gets ESTALE.
+    pub fn note_retry(&mut self, pid: u32) {
+        if self.retrying.len() >= THREADS_MAX {
+            self.retrying.clear();
+        }
+        self.retrying.insert(pid);
+    }
+
     /// Records a LOOKUP on OpenBSD, which cannot repeat a call.  One in the root begins a new path.
     pub fn note_resolved(&mut self, pid: u32, parent: InodeNo, is_verified: bool) {
         let walk = self.note_lookup(pid, is_verified);
@@ -132,14 +140,12 @@ impl Ops {
         last: Errno,
     ) -> Result<T, Errno> {
         let state = &mut *lock(&self.state);
-        let retrying = &mut state.names.walks.retrying;
-        let may_retry = !retrying.remove(&pid) && pid != 0 && state.cache_mode == CacheMode::Kernel;
+        let walks = &mut state.names.walks;
+        let may_retry =
+            !walks.retrying.remove(&pid) && pid != 0 && state.cache_mode == CacheMode::Kernel;
         result.map_err(|e| match e {
             FsError::Stale if may_retry => {
-                if retrying.len() >= THREADS_MAX {
-                    retrying.clear();
-                }
-                retrying.insert(pid);
+                walks.note_retry(pid);
                 Errno::ESTALE
             }
             FsError::Stale => last,
@@ -163,7 +169,10 @@ impl Ops {
         match state.cache_mode {
             _ if !walk.is_unverified(Instant::now()) => Ok(()),
             _ if !state.waits_for_quorum(&self.mount) => Err(error),
-            CacheMode::Kernel => Err(walk.error.unwrap_or(Errno::ESTALE)),
+            CacheMode::Kernel => {
+                state.names.gates.moves.note_retry(pid);
+                Err(walk.error.unwrap_or(Errno::ESTALE))
+            }
             CacheMode::Fused => Err(Errno::EIO),
         }
     }

@@ -21,7 +21,8 @@
 //!
 //! The kernel only tries the locks that a move needs (`__d_unalias`).  If a local program holds one,
 //! as during any rename between directories, the lookup fails with ESTALE after fused has replied.
-//! The table of dentries then has the new name, so only the lookup process can tell.
+//! The table of dentries then has the new name, so only the lookup process can tell.  moves.rs then
+//! frees those locks for the next attempt.
 //!
 //! A failed lookup of a moved directory's old name detaches the mounts below it (d_invalidate).
 //!
@@ -115,7 +116,13 @@ impl Ops {
         lost.extend(stale.map(|dentry| dentry.ino));
         let mut is_unfinished = false;
         for ino in lost {
-            if let Err(retry) = self.follow_rename(ino, &drop_name) {
+            self.begin_move(ino, parent);
+            let followed = self.follow_rename(ino, &drop_name);
+            match followed {
+                Err(Retry::Unfinished) => lock(&self.state).names.gates.moves.set_blocked(ino),
+                Ok(()) | Err(Retry::Unanswered) => self.end_move(ino),
+            }
+            if let Err(retry) = followed {
                 self.follow_later(ino, (parent, name.into()), self.next_pause(ino, retry));
                 is_unfinished = true;
             } else {
@@ -140,6 +147,18 @@ impl Ops {
         false
     }
 
+    /// Records that an attempt to follow `ino` begins, if it is a directory.  An earlier one that got
+    /// no answer may have waited behind local changes, so those must now give way.
+    fn begin_move(&self, ino: InodeNo, parent: InodeNo) {
+        let state = &mut *lock(&self.state);
+        let names = &mut state.names;
+        let is_dir = state.inodes.is_dir(ino);
+        names.gates.moves.begin(ino, parent, is_dir);
+        if names.lookup_process.retry_pauses.contains_key(&ino) {
+            names.gates.moves.set_blocked(ino);
+        }
+    }
+
     /// Moves the dentry of `ino` to its current path, if it is a directory that still has one.
     /// `drop_name` drops a name from the kernel's cache.
     fn follow_rename(&self, ino: InodeNo, drop_name: impl Fn(InodeNo, &[u8])) -> Result<(), Retry> {
@@ -154,7 +173,14 @@ impl Ops {
                 continue;
             }
             // Even if the table has the path: the lookup that recorded it may have failed.
-            self.look_up(&path)?;
+            match self.look_up(&path) {
+                // The end of this attempt would drop the old name, and so detach the mounts.
+                Err(Retry::Unfinished) if self.find_mount(ino).is_some() => {
+                    lock(&self.state).names.gates.moves.set_blocked(ino);
+                    continue;
+                }
+                result => result?,
+            }
             if matches!(self.walk_cached(&path), Walked::To(found) if found == ino) {
                 return Ok(());
             }
@@ -226,10 +252,12 @@ impl Ops {
             state.names.lookup_process.retries.remove(&ino);
             if !state.inodes.is_known(ino) {
                 state.names.lookup_process.retry_pauses.remove(&ino);
-                return;
+                drop(state);
+                return ops.end_move(ino);
             }
             drop(state);
             if response.result.as_ref().is_err_and(is_unanswered) {
+                ops.end_move(ino);
                 ops.follow_later(ino, name, OUTAGE_DELAY);
             } else {
                 ops.invalidations.push_entry(name.0, &name.1, Some(ino));

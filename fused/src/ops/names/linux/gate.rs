@@ -39,6 +39,7 @@
 
 use super::dentry_table::Name;
 use super::gate_table::{GateTable, NameTtl};
+use super::moves::Moves;
 use crate::ops::{Caller, Dentry, OnResume, Ops, State, Ticket};
 use crate::state::TTL;
 use crate::state::ttl::Ttl;
@@ -80,6 +81,8 @@ pub struct Gates {
     /// The gates whose TTL outlasts the lease.
     pub(in crate::ops::names) open: BTreeSet<InodeNo>,
     pub(in crate::ops::names) names: GateTable,
+    /// The moved directories, for which restarted calls wait at a gate.
+    pub(in crate::ops::names) moves: Moves,
     /// Files whose old permissions the kernel may have, until their queued invalidation.  True after
     /// one invalidation, which may predate the change, has ended.
     stale_files: HashMap<InodeNo, bool>,
@@ -150,11 +153,12 @@ impl Gates {
 
     /// The TTL for the attributes of `ino`, whose permissions the lease guarantees for `leased`.
     /// If gates are in use, a leased file gets the long TTL, since they protect it.  A directory
-    /// gets none unless it `is_clear`, and a gate no more than the lease covers its names.
+    /// gets none unless it `is_clear` and no restarted call is to wait there (moves.rs), and a gate
+    /// no more than the lease covers its names.
     pub fn attr_ttl(&self, ino: InodeNo, is_dir: bool, leased: Ttl) -> Ttl {
         if !is_dir && self.is_enabled && !leased.is_zero() {
             Ttl::after(TTL)
-        } else if is_dir && !self.is_clear(ino) {
+        } else if is_dir && (!self.is_clear(ino) || self.moves.awaits_getattr(ino)) {
             Ttl::ZERO
         } else if is_dir && self.is_gate(ino) {
             leased.min(self.lease_left(ino))
@@ -272,8 +276,12 @@ impl Gates {
 impl State {
     /// Whether READDIRPLUS may include `attr` and a TTL for the name `at`.  The kernel may process that
     /// reply at any later time, and so restore the TTL of an expired name.  A name that has a TTL thus
-    /// gets another only if that saves the GETATTR of a file.
+    /// gets another only if that saves the GETATTR of a file.  A moved directory gets none, because
+    /// fused would not learn whether the kernel has followed.
     pub(in crate::ops::names) fn may_list_attr(&mut self, at: Dentry, attr: &Attr) -> bool {
+        if self.may_move_dentry(at, attr) {
+            return false;
+        }
         let table = &mut self.names.gates.names;
         let name = owned_name(at);
         let has_ttl = table.get(&name).is_some_and(|ttl| !ttl.has_ended());

@@ -19,10 +19,12 @@
 //! | `dentries`, `dentry_table`     | the names that the kernel has cached        |
 //! | `gate`, `gate_table`, `recall` | long TTLs, and how they are taken back      |
 //! | `follow`                       | moved directories and changed owners        |
+//! | `moves`                        | the locks that moving a directory needs     |
 
 mod dentries;
 pub(super) mod dentry_table;
 pub(super) mod follow;
 pub(super) mod gate;
 mod gate_table;
+mod moves;
 pub(in crate::ops) mod recall;
