@@ -29,10 +29,12 @@
 
 mod claim;
 mod describe;
+mod grant;
 mod parent;
 
 pub use claim::{Claim, MountKey};
 pub use describe::{Class, Description, Reads};
+pub use grant::CacheGrant;
 pub use parent::{FusedToParent, ParentToFused, ParentToRaftd, RaftdToParent};
 
 use crate::fs::{
@@ -158,27 +160,6 @@ pub enum LookedUp {
     Pinned,
     /// Like Pinned, and the lookup has had a read barrier or a lease, so the Open needs none.
     Current,
-}
-
-/// Until when, on the boot clock, a reply may be used from a cache.  No other mount gets the
-/// acknowledgement of a change that makes it wrong before then.  Zero means not at all.
-///
-/// After `Claim::Gates`, a Recall can end that time early.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CacheGrant {
-    /// For the names that the result has found or created.  With gates, and if the result is the
-    /// attributes of a directory, for all names in that.
-    pub names: Duration,
-    /// For the mode, owner, group and ACL of the inodes in the result.
-    pub access: Duration,
-    /// Whether all else of those inodes, such as sizes, times, data and listings, is granted too.
-    /// That lasts while there is a CacheLease, until a Recall.
-    pub contents: bool,
-}
-
-impl CacheGrant {
-    /// In `names`: the gate may stay open beyond the lease, because raftd can close it.
-    pub const UNTIL_CLOSED: Duration = Duration::MAX;
 }
 
 /// An unfinished read of a backing file by fused.

@@ -76,7 +76,8 @@ fn start_urgent(ops: &Arc<Ops>, raw: &Arc<File>) {
         mut data,
         waiter,
     } = ops.invalidations.next_urgent();
-    let (shared, raw) = (ops.clone(), raw.clone());
+    let shared = ops.clone();
+    let raw = raw.clone();
     let started = thread::Builder::new().name("inodes".into()).spawn(move || {
         shared.invalidations.page_reads.skip_all(ino, &mut data);
         // The file is open, so this fails only after the unmount.
@@ -142,9 +143,7 @@ fn notify_inode(ops: &Ops, raw: &File, ino: InodeNo, inval: InodeInval) {
     let must_retry = not_found && ino != InodeNo::ROOT && ops.take_retry(ino);
     let deferred = ops.invalidations.inode_done(ino, inval, must_retry);
     ops.note_inode_notified(ino);
-    if !must_retry {
-        ops.note_file_notified(ino);
-    }
+    ops.note_file_notified(ino, must_retry);
     ops.resume_replies(deferred);
 }
 

@@ -16,12 +16,12 @@
 //!
 //! On Linux the kernel caches.  This is how a call comes to see earlier remote changes:
 //!
-//! | cached             | open              | stat, read to the end | lock          |
+//! | cached             | open              | stat, read past end   | lock          |
 //! | ------------------ | ----------------- | --------------------- | ------------- |
-//! | names, permissions | leased or gated   | the same              | the same      |
-//! | absence of a name  | barrier in LOOKUP | the same              | the same      |
-//! | times, link count  | invalidated first | leased, or barrier    | queues empty  |
-//! | size               | pushed            | the same, and pushed  | pushed        |
+//! | names, permissions | leased or gated   | leased or gated       | the same      |
+//! | absence of a name  | barrier in LOOKUP | barrier in LOOKUP     | the same      |
+//! | times, link count  | invalidated first | leased or barrier     | queues empty  |
+//! | size               | pushed            | fetched, and pushed   | pushed        |
 //! | pages              | dropped first     | dropped first         | dropped first |
 //! | directory listings | leased or barrier | -                     | queues empty  |
 //!
@@ -37,7 +37,6 @@
 use super::{AsOf, AttrOut, State};
 use crate::state::access::Access;
 use crate::state::attr_readers::ANY_THREAD;
-use crate::state::inode::Inode;
 use crate::state::ttl::Ttl;
 use crate::state::{CacheMode, Outdated, TTL};
 use common::fs::{Attr, InodeNo, ReqId};
@@ -67,7 +66,8 @@ impl State {
 
     /// Prepares `attr`, valid as of log `index`, for the kernel, and records that it was sent.  The
     /// TTL is zero if a newer change is known, if a remote change has suspended caching, if the
-    /// inode is contended or may be changing, on a `strict` mount, and on OpenBSD, where only fused caches attributes.
+    /// inode is contended or may be changing, on a `strict` mount, and on OpenBSD, where only fused
+    /// caches attributes.
     pub(super) fn prepare_attr(&mut self, mut attr: Attr, index: u64) -> AttrOut {
         let mut inode = self.inodes.get(attr.ino);
         let newest = inode.as_mut().is_none_or(|inode| {
@@ -81,14 +81,14 @@ impl State {
         let stale = !newest || self.changes.inode_changed_since(attr.ino, index);
         if let Some(inode) = inode.as_mut().filter(|_| !stale) {
             inode.has_xattrs = Some(attr.xattrs);
-            inode.keep_fallback(&attr);
+            if self.cache_mode == CacheMode::Kernel {
+                inode.keep_fallback(&attr);
+            }
         }
-        // The attributes of an open file are closed like a gate.
-        let is_granted = |inode: &&mut Inode<_>| {
-            inode.is_granted && !(inode.is_open() && self.names.gates.is_closing())
-        };
-        let may_change =
-            self.needs_lease && !attr.is_dir() && !inode.as_ref().is_some_and(is_granted);
+        // The file may be open, or about to be, and is then closed like a gate.
+        let is_granted =
+            inode.as_ref().is_some_and(|it| it.is_granted) && !self.names.gates.is_closing();
+        let may_change = self.needs_lease && !attr.is_dir() && !is_granted;
         let leased = inode.as_ref().map_or(Ttl::ZERO, |inode| inode.ttl);
         let cacheable = match self.cache_mode {
             CacheMode::Kernel if self.strict || may_change && !stale => false,

@@ -58,17 +58,20 @@ impl Ops {
         let cacheable = !cache.is_uncacheable();
         let has_attrs = cache.has_attrs();
         let is_cached = cache.note_remote_change(data.as_ref());
-        let may_grow = data.as_ref().is_some_and(|it| it.end > cache.min_size);
+        let may_grow = data.as_ref().is_some_and(|it| it.end > cache.least_size());
+        if let Some(truncated) = data.as_ref().filter(|it| it.end == u64::MAX) {
+            cache.note_truncation(truncated.start);
+        }
+        // After a truncation, the kernel would pad a repeated READ with zeros.
+        if let Some(written) = data.as_ref().filter(|_| !cache.may_be_too_long()) {
+            self.invalidations.page_reads.note_change(ino, written);
+        }
         if cache.take_is_new(Instant::now()) {
             let again = Instant::now() + SETTLE_TIME;
             self.defer_reply(&mut state, Ticket::until(again), move |ops, _| {
                 let all = ByteRanges::from_offset(Some(0));
                 ops.invalidate_pages(&mut lock(&ops.state), ino, all);
             });
-        }
-        // After a truncation, the kernel would pad a repeated READ with zeros.
-        if let Some(written) = data.as_ref().filter(|it| it.end < u64::MAX) {
-            self.invalidations.page_reads.note_change(ino, written);
         }
         match ByteRanges::of(data) {
             _ if !is_cached => (),

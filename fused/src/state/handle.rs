@@ -307,6 +307,12 @@ impl Handles {
         self.lost.values().any(|of| *of == ino)
     }
 
+    /// Whether a handle of `ino` has buffered I/O, or may have a writable mapping.
+    pub fn may_use_pages(&self, ino: InodeNo) -> bool {
+        let mut handles = self.table.values().filter(|handle| handle.ino == ino);
+        handles.any(|handle| !handle.direct || handle.can_map)
+    }
+
     pub fn has_lost_lock(&self, fh: Fh) -> bool {
         self.table.get(&fh).is_some_and(|handle| handle.lost_lock)
     }

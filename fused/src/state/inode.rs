@@ -15,6 +15,7 @@
 //! The inode table: lookup counts, the attributes sent to the kernel, and the resources of open
 //! files.  `W` is the type of the callbacks that wait for pending mutations.
 
+mod atime;
 mod backing;
 mod mappable;
 mod remote;
@@ -34,12 +35,12 @@ use super::readahead::{FillId, READAHEAD_INODES_MAX, ReadPlan, Readahead};
 use super::saved::{Fact, Saved};
 use super::ttl::Ttl;
 use common::fs::{
-    Attr, Fh, InodeNo, ReqId, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG, S_ISGID, S_ISUID, Time, atime_due,
+    Attr, Fh, InodeNo, ReqId, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG, S_ISGID, S_ISUID, Time,
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, Range};
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 const S_IFSOCK: u32 = 0o140000;
 const S_IXGRP: u32 = 0o010;
@@ -345,44 +346,6 @@ impl<W> Inode<W> {
         self.forget_fallback();
         self.kernel_cache.note_local_change(Instant::now());
         self.activate().pending.begin(id, range);
-    }
-
-    /// Computes from `attr` when a read must next update the access time, as with relatime.
-    /// `i64::MIN` means at once, and `i64::MAX` not until the attributes change.
-    fn update_atime_due(&mut self, attr: &Attr) {
-        self.last_ctime = attr.ctime;
-        self.atime_due = match atime_due(attr) {
-            // The read has been reported, but raftd has not applied the update yet.
-            i64::MIN if self.reported_ctime == Some(attr.ctime) => i64::MAX,
-            due => due,
-        };
-    }
-
-    /// Whether a read now would update the access time, by the last known attributes.
-    pub fn is_atime_due(&self) -> bool {
-        // The two special values need no clock.
-        let at = |due: i64| UNIX_EPOCH + Duration::from_secs(due.try_into().unwrap_or(0));
-        match self.atime_due {
-            i64::MIN => true,
-            i64::MAX => false,
-            due => SystemTime::now() >= at(due),
-        }
-    }
-
-    /// Whether this read must be reported to raftd, to update the access time.  A true result
-    /// counts as that report, so further calls return false until the inode changes.
-    pub fn take_atime_due(&mut self) -> bool {
-        let due = self.is_atime_due();
-        if due {
-            self.atime_due = i64::MAX;
-            self.reported_ctime = Some(self.last_ctime);
-        }
-        due
-    }
-
-    /// Makes the next read be reported, because the known access time may be outdated.
-    pub fn reset_atime(&mut self) {
-        self.atime_due = i64::MIN;
     }
 
     /// The cached attributes, if they are valid and no mutation is pending.

@@ -26,8 +26,8 @@
 //! - Stale pages must still be invalidated.  So a larger size is pushed to the kernel before an
 //!   open, a lock or the GETATTR of an open file returns.  A smaller size needs a GETATTR that meets
 //!   no invalidation.  After an open or a lock, the thread therefore begins a *size check*, which
-//!   postpones page invalidations until it has asked, for 100 ms at most.  If its own GETATTR needs
-//!   one, the lookup process asks for it (ops/data/size.rs).
+//!   postpones page invalidations until it has asked, for 100 ms at most.  If the GETATTR itself
+//!   needs an invalidation, the lookup process fetches the size (ops/data/size.rs).
 //!
 //! A thread has one request at a time, so its next request proves that it has processed a reply.
 //! The kernel accepted that reply if the request was sent after the last invalidation.  That is
@@ -41,6 +41,7 @@ use super::attr_readers::AttrReaders;
 use super::byte_ranges::ByteRanges;
 use super::saved::{Fact, Saved};
 use super::size_bounds::SizeBounds;
+use super::ttl::Ttl;
 use common::fs::{Attr, InodeNo};
 use std::collections::HashMap;
 use std::ops::Range;
@@ -54,6 +55,8 @@ const OLD_ACCESS_MAX: usize = 8;
 pub const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// The longest time for which size checks postpone a page invalidation.
 pub const SIZE_CHECK_MAX: Duration = Duration::from_millis(100);
+/// A file that is truncated again within this time is being rewritten.
+const REWRITE_INTERVAL: Duration = Duration::from_secs(2);
 /// The thread table is cleared when it reaches this size.
 const THREADS_MAX: usize = 4096;
 
@@ -87,8 +90,10 @@ pub struct KernelCache {
     readers: Option<Box<AttrReaders>>,
     /// A lower bound on the kernel's file size.
     pub min_size: u64,
-    /// The remote truncations after which the kernel may still have a larger size.
-    pub truncations: u32,
+    /// Another mount has truncated the file, and the kernel may still have a larger size.
+    may_be_too_long: bool,
+    /// Until when the last remote truncation counts as recent, and whether the one before was.
+    truncated: (Ttl, bool),
     /// Unlike `min_size`, these hold at every moment, not only once the queued pushes are done.
     pub size_bounds: SizeBounds,
     /// The index and the size of raftd's last report of the end of the file.
@@ -178,15 +183,46 @@ impl KernelCache {
 
     /// Records a remote change, also of the bytes in `data`.  Returns whether to notify the kernel.
     pub fn note_remote_change(&mut self, data: Option<&Range<u64>>) -> bool {
-        let truncated = data.filter(|it| it.end == u64::MAX);
-        if truncated.is_some_and(|it| self.size_bounds.may_exceed(it.start)) {
-            self.truncations = self.truncations.saturating_add(1);
-        }
         self.uncacheable = true;
         self.generation += 1;
         // The caller invalidates.  A GETATTR must not do so again, or Linux would discard its size.
         self.note_invalidation();
         self.has_attrs || data.is_some_and(|it| self.has_pages(it.start))
+    }
+
+    /// Records that another mount has truncated the file at `offset`.
+    pub fn note_truncation(&mut self, offset: u64) {
+        if self.size_bounds.may_exceed(offset) {
+            self.may_be_too_long = true;
+            self.truncated = (Ttl::after(REWRITE_INTERVAL), !self.truncated.0.is_zero());
+        }
+    }
+
+    /// Whether the kernel may still have a size from before a remote truncation.
+    pub fn may_be_too_long(&self) -> bool {
+        self.may_be_too_long
+    }
+
+    /// Whether another mount keeps truncating the file.  Linux pads a short READ with zeros up to
+    /// its cached size if any invalidation meets it, which only direct I/O rules out.
+    pub fn is_being_rewritten(&self) -> bool {
+        let (until, is_repeated) = self.truncated;
+        is_repeated && !until.is_zero()
+    }
+
+    pub fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// Records that the kernel has fetched the size, unless an event after `generation` has made it
+    /// discard that.
+    pub fn note_size_fetched(&mut self, generation: u64) {
+        self.may_be_too_long &= self.generation != generation;
+    }
+
+    /// A lower bound on the kernel's file size, which also counts this mount's writes.
+    pub fn least_size(&self) -> u64 {
+        self.min_size.max(self.size_bounds.min())
     }
 
     pub fn has_attrs(&self) -> bool {
@@ -217,6 +253,12 @@ impl KernelCache {
         if let Some(tail) = pages.iter().find(|it| it.end >= self.pages_end) {
             self.pages_end = self.pages_end.min(tail.start / PAGE * PAGE);
         }
+    }
+
+    /// Records an invalidation outside the queue, which may have made Linux discard attributes.
+    pub fn note_unqueued(&mut self) {
+        self.generation += 1;
+        self.notified = None;
     }
 
     /// Records that the kernel has processed the last queued invalidation, at logical time `at`.
@@ -301,7 +343,7 @@ impl KernelCache {
         over
     }
 
-    /// Postpones the invalidation of these `pages` during a size check.  Returns
+    /// Postpones the invalidation of these `pages` during a size check after a truncation.  Returns
     /// None if the caller must invalidate now, `Some(Some(deadline))` if it must set a timer, and
     /// `Some(None)` if one is already set.
     pub fn postpone_drop(&mut self, pages: &ByteRanges, now: Instant) -> Option<Option<Instant>> {
@@ -312,6 +354,7 @@ impl KernelCache {
                 old.add(pages);
                 Some(None)
             }
+            None if checking && !self.may_be_too_long => None,
             None if checking => {
                 checks.stale = Some((pages.clone(), now + SIZE_CHECK_MAX));
                 Some(Some(now + SIZE_CHECK_MAX))
@@ -347,7 +390,7 @@ impl KernelCache {
     pub fn confirm(&mut self, generation: u64) {
         if self.generation == generation {
             self.uncacheable = false;
-            self.truncations = 0;
+            self.may_be_too_long = false;
             self.clear_old_access();
         }
     }

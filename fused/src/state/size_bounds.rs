@@ -64,6 +64,10 @@ impl SizeBounds {
         self.is_min_fixed = true;
     }
 
+    pub fn min(&self) -> u64 {
+        self.min
+    }
+
     pub fn may_exceed(&self, size: u64) -> bool {
         self.max > size
     }

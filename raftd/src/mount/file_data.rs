@@ -214,6 +214,10 @@ impl Client {
             let answer = client
                 .read_paused(id, &op, cause, deadline, &mut bulk)
                 .await;
+            // Linux must drop its page at the old end before it gets a larger size.
+            if matches!(op, FsOp::LastByte { .. }) {
+                client.wait_invalidated(deadline).await;
+            }
             client.reply_with(id, index, answer, bulk);
         });
     }

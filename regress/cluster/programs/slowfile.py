@@ -57,7 +57,6 @@ REPORTED_AFTER = 30
 put(f"{A}/slow", OLD * 4)
 put(f"{A}/other", OLD)
 everywhere("other")
-# Open these before any read: after the atime update, an open may get direct I/O.
 buffered, other = (os.open(f"{MOUNTS[2]}/{name}", os.O_RDONLY) for name in ("slow", "other"))
 os.posix_fadvise(buffered, 0, 0, os.POSIX_FADV_RANDOM)
 for mount in MOUNTS:

@@ -495,7 +495,42 @@ def only_changing_files_cost():
         retry(lambda what=what, rest=measurement: costs(what, *rest), what)
 
 
+def rewrites_show_no_zeros():
+    """Linux pads a READ beyond a new end with zeros if it meets an invalidation."""
+    name = next(NAMES)
+    versions = itertools.cycle((b"l" * 300_000, b"s" * 100))
+
+    def rewrite(times):
+        for data in itertools.islice(versions, times):
+            put(f"{A}/{name}", data)
+
+    # dfsd can tell that a file keeps being rewritten only after the second truncation.
+    for _ in range(4):
+        rewrite(1)
+        get(f"{C}/{name}")
+    with ThreadPoolExecutor(1) as pool:
+        writer, reads = pool.submit(rewrite, 100), 0
+        while not writer.done():
+            same(get(f"{C}/{name}").count(0), 0, "zeros")
+            reads += 1
+        writer.result()
+    check(reads, "nothing was read")
+
+
+def sendfile_follows_growth():
+    """It never asks for the size."""
+    name = next(NAMES)
+    put(f"{A}/{name}", OLD)
+    with opened(f"{C}/{name}") as reader, opened(os.devnull, os.O_WRONLY) as sink:
+        same(os.sendfile(sink, reader, 0, PAST_END), len(OLD))
+        with opened(f"{A}/{name}", os.O_WRONLY | os.O_APPEND) as writer:
+            os.write(writer, NEW)
+        eventually(lambda: os.sendfile(sink, reader, 0, PAST_END) == len(OLD + NEW))
+
+
 make_leader(1)
+rewrites_show_no_zeros()
+sendfile_follows_growth()
 between_mounts()
 after_dfsctl_put(1)
 after_dfsctl_put(3)

@@ -30,6 +30,9 @@ use std::time::{Duration, Instant};
 /// How long the first GETATTR of an OpenBSD vnode waits for raftd, if older attributes exist.
 const FIRST_GETATTR_TIMEOUT: Duration = Duration::from_millis(50);
 
+/// How long a GETATTR that has done without its barrier waits for raftd, if older attributes exist.
+const LOCAL_STATE_TIMEOUT: Duration = Duration::from_millis(200);
+
 /// Attributes that stand in for raftd's, and how long to wait for those.
 type Fallback = Option<(Attr, Duration)>;
 
@@ -277,7 +280,7 @@ impl Ops {
             let strict = state.strict;
             drop(state);
             // The kernel may still cache older attributes and serve the next stat(2) from them, so
-            // wait for queued invalidations.  Wait only briefly: this reply is correct either way.
+            // wait for queued invalidations.  They can block, so wait only briefly.
             if strict {
                 return reply(ops, out);
             }
@@ -319,8 +322,8 @@ impl Ops {
         }
     }
 
-    /// Asks raftd for the attributes of `ino` after a read barrier.  On a node that is cut off, the
-    /// last known ones answer, or else raftd's local state.
+    /// Asks raftd for the attributes of `ino` after a read barrier.  On a node that is cut off,
+    /// fused's cache answers or else raftd's local state, and without raftd the last known ones.
     fn request_attr_briefly(&self, deadline: Instant, cred: Cred, ino: InodeNo, then: OnAttr) {
         self.request_current(cred, ino, move |ops, response| {
             if let Some(response) = response {
@@ -328,20 +331,28 @@ impl Ops {
                 return then(ops, response, is_verified);
             }
             let mut state = lock(&ops.state);
+            let cached = state.cached_attr(ino);
+            let is_local = cached.is_some() || state.takeover.is_outage();
             let inode = state.inodes.get(ino);
-            let known = inode.and_then(|it| Some((it.fallback()?.clone(), it.index)));
+            let known = inode.and_then(|it| Some((cached.or(it.fallback().cloned())?, it.index)));
             drop(state);
-            match known {
-                Some((attr, index)) => {
-                    let result = Ok(FsRep::Attr(attr));
-                    then(
-                        ops,
-                        Response::local(Ticket::until(deadline), index, result),
-                        false,
-                    );
-                }
-                None => ops.request_attr(deadline, cred, (ino, None), then),
+            let Some((attr, index)) = known else {
+                return ops.request_attr(deadline, cred, (ino, None), then);
+            };
+            let known = Response::local(Ticket::until(deadline), index, Ok(FsRep::Attr(attr)));
+            if is_local {
+                return then(ops, known, false);
             }
+            let until = Instant::now() + LOCAL_STATE_TIMEOUT;
+            ops.request_until(
+                until,
+                cred,
+                FsOp::Getattr { ino },
+                |ops, response| match response.result {
+                    Err(FsError::TimedOut) => then(ops, known, false),
+                    _ => then(ops, response, false),
+                },
+            );
         });
     }
 

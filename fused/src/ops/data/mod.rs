@@ -12,9 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! File data: opening, reading and writing.  An open sees all that is committed (open.rs,
-//! size.rs).  A read sees remote writes in order (read_order.rs), and the earlier writes of this mount (read.rs, write.rs).  A
-//! write is stored, or sync.rs reports its loss.  writeback.rs has the writes of mappings.
+//! File data: opening, reading and writing.  An open sees all that is committed (open.rs, size.rs).
+//! A read sees remote writes in order (read_order.rs), and the earlier writes of this mount (read.rs,
+//! write.rs).  A write is stored, or sync.rs reports its loss.  writeback.rs has the writes of
+//! mappings.
 
 mod appends;
 mod open;

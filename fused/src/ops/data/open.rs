@@ -70,16 +70,17 @@ impl State {
     pub(in crate::ops) fn open_handle(&mut self, ino: InodeNo, flags: i32) -> OpenOut {
         let write = flags & libc::O_ACCMODE != libc::O_RDONLY;
         let sync = flags & (libc::O_SYNC | libc::O_DSYNC) != 0 || self.strict;
-        // Use direct I/O where a stale file size in the kernel would do harm: for appends, and with
-        // O_DIRECT, where Linux truncates to that size if a write fails.
+        // Use direct I/O where a stale file size in the kernel would do harm: for appends, while
+        // the file is being rewritten, and with O_DIRECT, where Linux truncates to that size if a
+        // write fails.
         let inode = self.inodes.get_or_new(ino);
         // A former lock holder could read the pages that this handle caches, without asking fused.
         let has_former_holder = self.handles.has_any_with_lost_lock(ino);
-        // Where that would prevent a mapping, the size is pushed to the kernel instead.  That
-        // cannot keep an append whole, because the page cache splits it.
+        // Where direct I/O would prevent a mapping, only appends get it: the page cache splits them.
         let may_map = self.data.cannot_map_direct && flags & libc::O_ACCMODE != libc::O_WRONLY;
         let appends = flags & libc::O_APPEND != 0 && (write || !may_map);
-        let prefers_direct = flags & O_DIRECT != 0 || has_former_holder;
+        let prefers_direct =
+            flags & O_DIRECT != 0 || has_former_holder || inode.kernel_cache.is_being_rewritten();
         let direct = self.strict || appends || (!may_map && prefers_direct);
         inode.activate().opens += 1;
         let mut handle = Handle::new(ino, write, sync, direct);
@@ -123,7 +124,7 @@ impl State {
     }
 
     /// Records the data version of a file being opened.  Returns whether the kernel may keep its
-    /// page cache: the version is unchanged, and no page invalidation is being delayed.
+    /// page cache: all changes up to that version are invalidated, and none of them is postponed.
     pub(in crate::ops) fn revalidate_page_cache(&mut self, attr: &Attr) -> bool {
         let version = Some(attr.data_version);
         let inode = self.inodes.get_or_new(attr.ino);
@@ -343,11 +344,12 @@ impl Ops {
             state.inodes.set_backing(ino, backing);
         }
         let is_stale = state.changes.inode_changed_since(ino, index);
+        let is_linux = state.cache_mode == CacheMode::Kernel;
         let inode = state.inodes.get_or_new(ino);
         let suid_cleared = inode.record_unsent(&attr, index);
         inode.activate().remote.note_notified(attr.data_version);
         let is_large = inode.kernel_cache.has_pages(DROPPED_FOR_ATIME_MAX);
-        if !is_stale && inode.is_newest(index) {
+        if !is_stale && inode.is_newest(index) && is_linux {
             inode.keep_fallback(&attr);
         }
         let is_atime_due = keep_cache && state.must_see_reads(&self.mount, ino, flags);
@@ -373,7 +375,7 @@ impl Ops {
         // Only a handle that uses the page cache relies on the kernel's size.
         let active = state.inodes.if_active(ino);
         let is_shared = active.is_some_and(|active| active.opens > 1);
-        let needs_size = (is_shared || !opened.direct) && state.cache_mode == CacheMode::Kernel;
+        let needs_size = (is_shared || !opened.direct) && is_linux;
         drop(state);
         if accessed {
             self.send_oneway(FsOp::Accessed { ino });

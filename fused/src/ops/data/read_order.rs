@@ -24,7 +24,6 @@ use crate::ops::interrupt::{Call, CallKind};
 use crate::ops::request::FALLBACK_TIMEOUT;
 use crate::ops::{DataReply, FilePos, Ops, Ticket};
 use crate::state::CacheMode;
-use crate::state::byte_ranges::ByteRanges;
 use crate::state::invalidate::UrgentInval;
 use crate::util::lock;
 use common::fs::{Cred, InodeNo, ReqId};
@@ -37,7 +36,7 @@ struct Read {
     cred: Cred,
     at: FilePos,
     size: u32,
-    /// It is no direct I/O.
+    /// False for direct I/O.
     buffered: bool,
 }
 
@@ -126,7 +125,7 @@ impl Ops {
         let ops = self.clone();
         let ino = read.at.ino;
         let ordered: DataReply = Box::new(move |result| match result {
-            Ok(data) if ops.may_have_older_pages(ino) => {
+            Ok(data) if ops.must_drop_pages(read, data.len()) => {
                 let data = data.to_vec();
                 ops.await_invalidations_of_reads(ino, move |ops| {
                     ops.drop_older_pages(ino, move || reply(Ok(&data)));
@@ -137,15 +136,23 @@ impl Ops {
         self.read(read.cred, read.at, read.size, read.buffered, ordered);
     }
 
-    fn may_have_older_pages(&self, ino: InodeNo) -> bool {
+    /// Whether Linux may have pages that are older than the `len` bytes which `read` has got.
+    fn must_drop_pages(&self, read: Read, len: usize) -> bool {
+        let ino = read.at.ino;
         let mut state = lock(&self.state);
         let has_pages = state.cache_mode == CacheMode::Kernel && !state.strict;
         let Some(inode) = state.inodes.get(ino).filter(|_| has_pages) else {
             return false;
         };
         let cache = &inode.kernel_cache;
-        cache.is_uncacheable() && (cache.has_stale_pages() || self.invalidations.is_queued(ino))
-            || inode.remote().is_some_and(|it| it.unnotified().is_some())
+        // After an invalidation, Linux would pad this reply with zeros up to its old size.
+        if read.buffered && len < read.size as usize && cache.may_be_too_long() {
+            return false;
+        }
+        let is_stale = cache.is_uncacheable()
+            && (cache.has_stale_pages() || self.invalidations.is_queued(ino));
+        let remote = inode.remote().filter(|it| !it.is_drop_blocked);
+        remote.is_some_and(|it| is_stale || it.unnotified().is_some())
     }
 
     /// Calls `then` once fused has had the invalidations for all that it has read of `ino`.  raftd
@@ -176,7 +183,7 @@ impl Ops {
 
     /// Has the stale pages of `ino` dropped at once, and then calls `then`.  It gives up after a
     /// second: the kernel holds back further READs while too many are unanswered, and their pages
-    /// are locked too.
+    /// are locked too.  Later READs then do not wait until such an invalidation has ended.
     fn drop_older_pages(&self, ino: InodeNo, then: impl FnOnce() + Send + 'static) {
         self.end_postponement(ino);
         let data = self.invalidations.stale_pages(ino);
@@ -184,16 +191,23 @@ impl Ops {
             return then();
         }
         let ticket = Ticket::until(Instant::now() + FALLBACK_TIMEOUT);
-        let waiter = self.defer_reply(&mut lock(&self.state), ticket, |_, _| then());
+        let waiter = self.defer_reply(&mut lock(&self.state), ticket, move |ops, done| {
+            if let Some(active) = lock(&ops.state).inodes.if_active(ino) {
+                active.remote.is_drop_blocked |= done.is_err();
+            }
+            then();
+        });
         self.invalidations
             .push_urgent(UrgentInval { ino, data, waiter });
     }
 
     /// Records that the invalidation for the deferred READ `waiter` has ended, and resumes that.
     pub fn end_urgent_invalidation(&self, ino: InodeNo, waiter: ReqId) {
-        // Like any other, it may have made Linux discard attributes.
-        if let Some(cache) = lock(&self.state).inodes.kernel_cache(ino) {
-            cache.begin_notify(&ByteRanges::default());
+        if let Some(inode) = lock(&self.state).inodes.get(ino) {
+            inode.kernel_cache.note_unqueued();
+            if let Some(remote) = inode.remote() {
+                remote.is_drop_blocked = false;
+            }
         }
         self.note_inode_notified(ino);
         self.resume_reply(waiter);

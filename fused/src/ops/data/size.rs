@@ -221,7 +221,7 @@ impl Ops {
             let (min_size, settled) = inode.map_or((u64::MAX, true), |inode| {
                 inode.kernel_cache.record_eof(response.index, size);
                 let settled = inode.kernel_cache.is_settled(Instant::now());
-                (inode.kernel_cache.min_size, settled)
+                (inode.kernel_cache.least_size(), settled)
             });
             let grown = size > min_size;
             match (grown, settled) {
@@ -234,7 +234,8 @@ impl Ops {
             }
             // A running SETATTR holds the inode lock until the kernel has applied its reply, which
             // may have an outdated size.  Invalidating a name below the inode waits for that lock.
-            let id = ops.defer_reply(&mut state, ticket, move |ops, done| match done {
+            let first = Ticket::until(ticket.deadline);
+            let id = ops.defer_reply(&mut state, first, move |ops, done| match done {
                 Ok(()) if grown => ops.push_eof(pid, ino, ticket, then),
                 Ok(()) => ops.begin_size_check(pid, ino, ticket, then),
                 Err(e) => then(ops, Err(e)),
@@ -271,9 +272,13 @@ impl Ops {
         };
         let pause = Ticket::until(Instant::now() + PUSH_DELAY);
         self.defer_reply(state, pause, move |ops, _| {
-            if set(&mut lock(&ops.state), SizePush::Running).is_none() {
+            let mut state = lock(&ops.state);
+            if !state.handles.may_use_pages(ino) {
+                set(&mut state, SizePush::Idle);
                 return;
             }
+            set(&mut state, SizePush::Running);
+            drop(state);
             ops.sync_size(0, ino, Ticket::until(ops.deadline()), move |ops, _| {
                 let mut state = lock(&ops.state);
                 if set(&mut state, SizePush::Idle) == Some(SizePush::Due) {
@@ -301,13 +306,15 @@ impl Ops {
             drop(state);
             return self.after_inode_notified(ino, ticket, then);
         };
-        let (has_grown, may_have_shrunk) = (size > cache.min_size, cache.truncations > 0);
+        let has_grown = size > cache.least_size();
+        let may_have_shrunk = cache.may_be_too_long() && cache.size_bounds.may_exceed(size);
         if has_grown {
             self.write_back_last_page(&mut state, ino, size);
         }
         drop(state);
         self.end_postponement(ino);
-        self.after_queued_invalidation(ino, ticket, move |ops, done| {
+        // This wait needs an ID of its own, which may be resumed twice.
+        self.after_queued_invalidation(ino, Ticket::until(ticket.deadline), move |ops, done| {
             let then = move |ops: &Ops, done: Result<(), Errno>| match done {
                 Ok(()) if may_have_shrunk => ops.refresh_size(ino, then),
                 done => then(ops, done),
@@ -323,12 +330,12 @@ impl Ops {
     fn refresh_size(&self, ino: InodeNo, then: impl OnResume) {
         let ticket = Ticket::until(Instant::now() + FALLBACK_TIMEOUT);
         let mut state = lock(&self.state);
-        let truncations = state.inodes.kernel_cache(ino).map(|it| it.truncations);
+        let generation = state.inodes.kernel_cache(ino).map(|it| it.generation());
         let id = self.defer_reply(&mut state, ticket, move |ops, done| {
             let mut state = lock(&ops.state);
             let cache = state.inodes.kernel_cache(ino);
-            if let Some(cache) = cache.filter(|it| Some(it.truncations) == truncations) {
-                cache.truncations = 0;
+            if let Some((cache, generation)) = cache.zip(generation).filter(|_| done.is_ok()) {
+                cache.note_size_fetched(generation);
             }
             drop(state);
             then(ops, done);

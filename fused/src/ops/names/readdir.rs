@@ -56,8 +56,8 @@ impl Ops {
         });
     }
 
-    /// Continues `opendir` once the queued invalidations of the inode have reached the kernel.  That
-    /// of the listing needs the directory's lock, so until it is done, new streams bypass the cache.
+    /// Continues `opendir` once the queued invalidations of the inode have reached the kernel.
+    /// Dropping a cached listing needs the directory's lock, so new streams bypass it meanwhile.
     fn open_stream(&self, ino: InodeNo, reply: Reply<(Fh, bool)>) {
         let cacheable = lock(&self.state).kernel_caches_listing(ino);
         let cacheable = cacheable && !self.invalidations.has_entry_in(ino);

@@ -39,6 +39,8 @@ pub struct RemoteView {
     /// fused has had the invalidations of all changes up to this data version.
     notified_version: u64,
     pub size_push: SizePush,
+    /// An invalidation for which a READ has waited in vain is still blocked in the kernel.
+    pub is_drop_blocked: bool,
 }
 
 impl RemoteView {
@@ -83,10 +85,9 @@ impl<W> Inode<W> {
         }
     }
 
-    /// The attributes, if fused has them and has been notified of no change since.
+    /// The attributes of an open file, if fused has them and has been notified of no change since.
     pub fn fallback(&self) -> Option<&Attr> {
-        let kept = || self.active.as_ref()?.remote.fallback.as_deref();
-        self.cached_attr().or_else(kept)
+        self.active.as_ref()?.remote.fallback.as_deref()
     }
 
     /// Before the first remote change of a settled file is recorded: the kernel has its true size.
@@ -109,7 +110,7 @@ impl<W> Inodes<W> {
     }
 
     /// Records that raftd has recalled the contents of the inodes in `range`.  Returns those that
-    /// are no directories.
+    /// are not directories.
     pub fn end_content_grants(&mut self, range: Range<InodeNo>) -> Vec<InodeNo> {
         let end = |(ino, inode): (&InodeNo, &mut Box<Inode<W>>)| {
             inode.is_granted = false;

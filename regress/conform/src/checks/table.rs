@@ -37,9 +37,8 @@ const ATTRIBUTE: &[u8] = b"user.conform";
 #[derive(Clone, Copy, PartialEq)]
 enum Visible {
     OnReturn,
-    AtOpen,
-    /// At open, but on Linux only at a creation in the directory: footnote 3 of the table.
-    AtOpenOfDirectory,
+    /// On return, but on Linux only to a creation in the directory.
+    ToCreation,
     Shortly,
 }
 
@@ -89,11 +88,11 @@ impl Row {
     pub fn observe(&self, run: &Run, dir: &Path) -> Result {
         match self.visible {
             Visible::Shortly => run.eventually(|| (self.verify)(dir)),
-            Visible::AtOpenOfDirectory if !is_openbsd() => {
+            Visible::ToCreation if !is_openbsd() => {
                 refuses_creation(dir)?;
                 run.eventually(|| (self.verify)(dir))
             }
-            Visible::OnReturn | Visible::AtOpen | Visible::AtOpenOfDirectory => (self.verify)(dir),
+            Visible::OnReturn | Visible::ToCreation => (self.verify)(dir),
         }
     }
 }
@@ -167,7 +166,7 @@ pub const ROWS: &[Row] = &[
     Row {
         name: "rename",
         before: Before::File,
-        visible: Visible::AtOpen,
+        visible: Visible::OnReturn,
         needs: Needs::Nothing,
         change: |dir| closed(files::rename(&dir.join("f"), &dir.join("new"))),
         verify: |dir| is_gone(dir).and_then(|()| expect_data(&dir.join("new"), OLD)),
@@ -175,7 +174,7 @@ pub const ROWS: &[Row] = &[
     Row {
         name: "unlink",
         before: Before::File,
-        visible: Visible::AtOpen,
+        visible: Visible::OnReturn,
         needs: Needs::Nothing,
         change: |dir| closed(files::unlink(&dir.join("f"))),
         verify: is_gone,
@@ -183,7 +182,7 @@ pub const ROWS: &[Row] = &[
     Row {
         name: "rmdir",
         before: Before::Directory,
-        visible: Visible::AtOpenOfDirectory,
+        visible: Visible::ToCreation,
         needs: Needs::Nothing,
         change: |dir| closed(fs::remove_dir(dir.join("f")).during("rmdir")),
         verify: is_gone,
@@ -191,7 +190,7 @@ pub const ROWS: &[Row] = &[
     Row {
         name: "truncate",
         before: Before::File,
-        visible: Visible::AtOpen,
+        visible: Visible::OnReturn,
         needs: Needs::Nothing,
         change: |dir| closed(nix::unistd::truncate(&dir.join("f"), 3).during("truncate")),
         verify: |dir| expect_data(&dir.join("f"), &OLD[..3]),
@@ -199,7 +198,7 @@ pub const ROWS: &[Row] = &[
     Row {
         name: "fallocate",
         before: Before::File,
-        visible: Visible::AtOpen,
+        visible: Visible::OnReturn,
         needs: Needs::Linux,
         change: |dir| {
             let file = files::open(&dir.join("f"), OFlag::O_WRONLY)?;
@@ -269,7 +268,7 @@ pub const ROWS: &[Row] = &[
     Row {
         name: "write-close",
         before: Before::File,
-        visible: Visible::AtOpen,
+        visible: Visible::OnReturn,
         needs: Needs::Nothing,
         change: |dir| closed(files::close(written(dir, OFlag::empty())?)),
         verify: has_new_data,
@@ -277,7 +276,7 @@ pub const ROWS: &[Row] = &[
     Row {
         name: "write-fsync",
         before: Before::File,
-        visible: Visible::AtOpen,
+        visible: Visible::OnReturn,
         needs: Needs::Nothing,
         change: |dir| {
             let file = written(dir, OFlag::empty())?;
@@ -289,7 +288,7 @@ pub const ROWS: &[Row] = &[
     Row {
         name: "write-osync",
         before: Before::File,
-        visible: Visible::AtOpen,
+        visible: Visible::OnReturn,
         needs: Needs::Nothing,
         change: |dir| written(dir, OFlag::O_SYNC).map(Some),
         verify: has_new_data,
@@ -297,7 +296,7 @@ pub const ROWS: &[Row] = &[
     Row {
         name: "write-oappend",
         before: Before::File,
-        visible: Visible::AtOpen,
+        visible: Visible::OnReturn,
         needs: Needs::Nothing,
         change: |dir| written(dir, OFlag::O_APPEND).map(Some),
         verify: |dir| expect_data(&dir.join("f"), &format!("{OLD}{NEW}")),
@@ -305,7 +304,7 @@ pub const ROWS: &[Row] = &[
     Row {
         name: "mapping",
         before: Before::File,
-        visible: Visible::AtOpen,
+        visible: Visible::OnReturn,
         needs: Needs::Nothing,
         change: |dir| {
             let file = files::open(&dir.join("f"), OFlag::O_RDWR)?;
@@ -321,7 +320,7 @@ pub const ROWS: &[Row] = &[
     Row {
         name: "sync",
         before: Before::File,
-        visible: Visible::AtOpen,
+        visible: Visible::OnReturn,
         needs: Needs::Nothing,
         change: |dir| {
             let file = written(dir, OFlag::empty())?;
@@ -338,9 +337,8 @@ pub const ROWS: &[Row] = &[
 pub fn checks() -> Vec<Check> {
     let check = |row: &'static Row| {
         let when = match row.visible {
-            Visible::OnReturn => "on return",
-            Visible::AtOpenOfDirectory if !is_openbsd() => "at a creation, and shortly at open",
-            Visible::AtOpen | Visible::AtOpenOfDirectory => "at open",
+            Visible::ToCreation if !is_openbsd() => "at a creation, and shortly at open",
+            Visible::OnReturn | Visible::ToCreation => "on return",
             Visible::Shortly => "shortly",
         };
         let guarantee = format!("other nodes see it {when}");

@@ -22,7 +22,7 @@
 //! 2. Before a change, raftd recalls the gate or the file's attributes (recall.rs).  All gates are
 //!    closed before the lease ends.
 //! 3. The GETATTR of a closed gate is answered under the lease or after a read barrier, and then only
-//!    when the kernel has no stale name in that directory, and no file with old permissions.
+//!    when the kernel has no stale name in that directory, and no file with old attributes.
 //! 4. The holder of the directory's lock may itself be waiting at the gate.  So if the notifier is
 //!    stuck, the lookup process *revalidates* the stale name.  Its first GETATTR gets ESTALE, Linux
 //!    repeats the step with a LOOKUP, and the reply to that expires the name without the lock.  If
@@ -83,7 +83,7 @@ pub struct Gates {
     pub(in crate::ops::names) names: GateTable,
     /// The moved directories, for which restarted calls wait at a gate.
     pub(in crate::ops::names) moves: Moves,
-    /// Files whose old permissions the kernel may have, until their queued invalidation.  True after
+    /// Files whose old attributes the kernel may have, until their queued invalidation.  True after
     /// one invalidation, which may predate the change, has ended.
     stale_files: HashMap<InodeNo, bool>,
     /// The deferred replies that check their gate again.
@@ -132,7 +132,7 @@ impl Gates {
     }
 
     /// Whether a path walk may pass `dir`: the kernel has no stale name in it and, if it is a gate,
-    /// no file anywhere with outdated permissions.
+    /// no file anywhere with outdated attributes.
     fn is_clear(&self, dir: InodeNo) -> bool {
         let has_stale_files = !self.stale_files.is_empty() && self.names.is_gate(dir);
         !has_stale_files && !self.names.has_stale(dir)
@@ -450,9 +450,13 @@ impl Ops {
     }
 
     /// Records that the kernel has invalidated the attributes of `ino`.  If the gates were waiting
-    /// only for that, the GETATTRs at them resume.
-    pub fn note_file_notified(&self, ino: InodeNo) {
+    /// only for that, the GETATTRs at them resume.  If it `must_retry`, the kernel has yet to get the
+    /// inode, which a listing can delay at will; only old permissions then keep the gates closed.
+    pub fn note_file_notified(&self, ino: InodeNo, must_retry: bool) {
         let mut state = lock(&self.state);
+        if must_retry && state.inodes.get(ino).is_some_and(|it| it.is_access_revoked) {
+            return;
+        }
         let gates = &mut state.names.gates;
         let Some(is_later) = gates.stale_files.get_mut(&ino) else {
             return;
