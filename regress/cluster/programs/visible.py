@@ -498,18 +498,18 @@ def only_changing_files_cost():
 def rewrites_show_no_zeros():
     """Linux pads a READ beyond a new end with zeros if it meets an invalidation."""
     name = next(NAMES)
-    versions = itertools.cycle((b"l" * 300_000, b"s" * 100))
+    versions = itertools.cycle((b"l" * 3000, b"s" * 100))
 
     def rewrite(times):
         for data in itertools.islice(versions, times):
-            put(f"{A}/{name}", data)
+            put(f"{A}/{name}", data, os.O_TRUNC)
 
     # dfsd can tell that a file keeps being rewritten only after the second truncation.
     for _ in range(4):
         rewrite(1)
         get(f"{C}/{name}")
     with ThreadPoolExecutor(1) as pool:
-        writer, reads = pool.submit(rewrite, 100), 0
+        writer, reads = pool.submit(rewrite, 300), 0
         while not writer.done():
             same(get(f"{C}/{name}").count(0), 0, "zeros")
             reads += 1

@@ -145,8 +145,9 @@ impl Ops {
             return false;
         };
         let cache = &inode.kernel_cache;
-        // After an invalidation, Linux would pad this reply with zeros up to its old size.
-        if read.buffered && len < read.size as usize && cache.may_be_too_long() {
+        // After an invalidation, Linux would pad a short reply with zeros up to its old size.
+        let is_short = read.buffered && len < read.size as usize;
+        if is_short && cache.may_be_too_long() || cache.is_being_rewritten() {
             return false;
         }
         let is_stale = cache.is_uncacheable()

@@ -273,8 +273,14 @@ impl Ops {
         let pause = Ticket::until(Instant::now() + PUSH_DELAY);
         self.defer_reply(state, pause, move |ops, _| {
             let mut state = lock(&ops.state);
-            if !state.handles.may_use_pages(ino) {
+            let cache = state.inodes.kernel_cache(ino);
+            // The size would soon be too large, and reads would then be padded with zeros.
+            let must_wait = cache.is_some_and(|it| it.is_being_rewritten());
+            if must_wait || !state.handles.may_use_pages(ino) {
                 set(&mut state, SizePush::Idle);
+                if must_wait {
+                    ops.follow_size(&mut state, ino);
+                }
                 return;
             }
             set(&mut state, SizePush::Running);
