@@ -134,7 +134,9 @@ impl HeldLease {
     /// acknowledged.  Also asks for a renewal if the lease ends soon.
     pub fn covers_contents(&self, ino: InodeNo, index: u64) -> bool {
         let state = self.state.lock();
-        self.is_covered(&state, &CacheScope::access(ino), index) && !state.is_changing(ino)
+        self.is_covered(&state, &CacheScope::access(ino), index)
+            && now() < state.contents_until()
+            && !state.except.contents.contains(ino)
     }
 
     /// Whether another node may be changing `ino`, so that no mount may cache its contents.
