@@ -137,7 +137,7 @@ impl Client {
                 self.invalidated
                     .send_modify(|last| *last = number.max(*last));
             }
-            FusedToRaftd::Recalled { number } => self.gates.confirm(number),
+            FusedToRaftd::Recalled { number } => self.confirm_recall(number),
             FusedToRaftd::CancelLock { id, ino } => self.cancel_lock(id, ino),
             FusedToRaftd::Unlocked { number } => self.mounts.on_unlocked(number),
             FusedToRaftd::Latencies(latencies) => self.set_latencies(latencies),

@@ -67,6 +67,9 @@ pub(super) struct GateState {
     idle_at: Duration,
     /// When all other TTLs of gates have run out.
     short_ttls_end: Duration,
+    /// The latest end in a CacheLease.  Until then, a fused that has yet to read a recall answers
+    /// from its own cache, without a read barrier.
+    lease_end: Duration,
     last_recall: u64,
     unconfirmed: BTreeMap<u64, watch::Sender<bool>>,
     /// Nothing is granted until the recalls up to this one are confirmed.
@@ -101,13 +104,6 @@ impl Gates {
     pub fn set_notifier(&self, notifier: Option<Notifier>) {
         self.lock().notifier = notifier;
     }
-
-    /// Records that fused has completed the recall with this `number`, and wakes its waiter.
-    pub fn confirm(&self, number: u64) {
-        if let Some(confirmed) = self.lock().unconfirmed.remove(&number) {
-            confirmed.send_replace(true);
-        }
-    }
 }
 
 impl Client {
@@ -128,7 +124,11 @@ impl Client {
         gates.close_all();
         gates.notifier = None;
         gates.has_ended = true;
-        let ttls_end = gates.short_ttls_end;
+        let mut ttls_end = gates.short_ttls_end;
+        // On OpenBSD, fused serves its own cache until it notices the end of the connection.
+        if !CACHES_NAMES {
+            ttls_end = ttls_end.max(gates.lease_end);
+        }
         drop(gates);
         self.gates.changed.notify_one();
         self.lease().remove_holder(self.id.0, ttls_end);
@@ -201,9 +201,24 @@ impl Client {
         Some(RENEWAL_POLL.min(left - GATE_MARGIN))
     }
 
+    /// Records that fused has completed the recall with this `number`, and wakes its waiter.  After
+    /// the last overdue one, fused is told the present end of the lease.
+    pub(super) fn confirm_recall(&self, number: u64) {
+        let mut gates = self.gates.lock();
+        let was_suspended = gates.is_suspended();
+        if let Some(confirmed) = gates.unconfirmed.remove(&number) {
+            confirmed.send_replace(true);
+        }
+        let has_resumed = was_suspended && !gates.is_suspended();
+        drop(gates);
+        if has_resumed {
+            self.note_renewal();
+        }
+    }
+
     /// Waits for fused to confirm recall `number`.  If that is late, raftd stops granting,
-    /// invalidates the directories with a long TTL itself, and waits at most until the short TTLs
-    /// have run out.
+    /// invalidates the directories with a long TTL and the open files itself, and waits at most until
+    /// the short TTLs and the lease that fused knows have run out.
     async fn await_recall(self: Arc<Self>, number: u64, mut confirmed: watch::Receiver<bool>) {
         let is_suspended = self.gates.lock().is_suspended();
         if !is_suspended && timeout(RECALL_TIMEOUT, confirmed.changed()).await.is_ok() {
@@ -215,7 +230,8 @@ impl Client {
             gates.last_late = gates.last_late.max(number);
             gates.open.extend(open_files);
             gates.close_all();
-            gates.short_ttls_end.saturating_sub(now())
+            let end = gates.short_ttls_end.max(gates.lease_end);
+            end.saturating_sub(now())
         };
         if !left.is_zero() && timeout(left, confirmed.changed()).await.is_err() {
             log_debug!("mount {}: recall timed out", self.conf.point.display());
@@ -257,11 +273,12 @@ impl Holder for Client {
     fn note_renewal(&self) {
         // Under this lock, no earlier end can follow a Recall of everything.
         let mut gates = self.gates.lock();
-        let until = self.lease().end();
-        // On OpenBSD, a fused that misses a recall serves its own cache until then.
-        if !CACHES_NAMES && !gates.is_suspended() {
-            gates.short_ttls_end = gates.short_ttls_end.max(until);
+        let mut until = self.lease().end();
+        // Otherwise each change would wait for a hung fused.
+        if gates.is_suspended() {
+            until = until.min(gates.lease_end);
         }
+        gates.lease_end = gates.lease_end.max(until);
         self.push(&RaftdToFused::CacheLease { until });
     }
 }
