@@ -93,6 +93,7 @@ impl Mounts {
         let is_held = client.is_some_and(|client| {
             client.add_handle(ino);
             client.confirm(ino);
+            client.note_writing(ino);
             // `detach` leaves the table before it closes the handles, so it sees this one.
             !self.is_detached(&client)
         });

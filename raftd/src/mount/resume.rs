@@ -195,6 +195,7 @@ impl Client {
         // This finds the mount's root.  If it is missing, later requests try again.
         let _ = self.to_global_ino(InodeNo::ROOT);
         wait(self.check_locks());
+        wait(self.resume_writing());
         self.report_earlier_losses();
         let index = *self.resumption.index.get_or_init(|| self.applied());
         self.send_lease();

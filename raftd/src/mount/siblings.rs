@@ -25,11 +25,21 @@ use crate::fs::op::Op;
 use common::fs::InodeNo;
 
 impl Client {
-    /// The inodes that `op` changes, and the numbers of those that it may create.  Both are empty if
-    /// no sibling caches.  dfsctl awaits the invalidations of its changes instead (dfsctl.rs).
+    /// Whether this node has another mount.  One without a connection counts too: its kernel may
+    /// still have TTLs, and it may get new grants before a change ends.
+    fn has_siblings(&self) -> bool {
+        self.mounts
+            .live
+            .lock()
+            .keys()
+            .any(|key| Some(*key) != self.key)
+    }
+
+    /// The inodes that `op` changes, and the numbers of those that it may create.  Both are empty
+    /// without a sibling.  dfsctl awaits the invalidations of its changes instead (dfsctl.rs).
     pub(super) fn changed_for_siblings(&self, op: &Op) -> (InodeSet, InodeSet) {
         let is_exempt = self.is_dfsctl() || matches!(op, Op::Write { .. });
-        if is_exempt || !self.lease().has_other_holder(self.id.0) {
+        if is_exempt || !self.has_siblings() {
             return Default::default();
         }
         let v = self.mounts.view();
@@ -45,10 +55,21 @@ impl Client {
     pub(super) async fn begin_writing(&self, ino: InodeNo) {
         self.note_writing(ino);
         let lease = self.lease();
-        if lease.has_other_holder(self.id.0)
+        if self.has_siblings()
             && let Some(released) = lease.release(&InodeSet::of([ino]).into(), Some(self.id.0))
         {
             released.await;
+        }
+    }
+
+    /// Recalls the files that fused has kept open from its previous connection.  The siblings may
+    /// have been granted those in between.
+    pub(super) async fn resume_writing(&self) {
+        let open = Vec::from_iter(self.open.lock().keys().map(|ino| ino.0));
+        if let Some((first, last)) = open.iter().min().zip(open.iter().max()) {
+            let mut files = InodeSet::default();
+            files.insert(*first..last.saturating_add(1));
+            self.lease().recall_from_others(files, self.id.0).await;
         }
     }
 

@@ -189,9 +189,10 @@ impl HeldLease {
         self.holders.0.lock().insert(client, holder);
     }
 
-    /// Whether a mount other than `client` caches.
-    pub fn has_other_holder(&self, client: u64) -> bool {
-        self.holders.0.lock().keys().any(|id| *id != client)
+    /// Recalls `contents` from the connected mounts other than `client`.  Unlike `release`, it does
+    /// not outwait the TTLs of earlier connections.
+    pub async fn recall_from_others(&self, contents: InodeSet, client: u64) {
+        join_all(self.holders.recall(&contents.into(), Some(client))).await;
     }
 
     /// Unregisters the mount `client`.  Its kernel can no longer be asked to drop its cache, so
