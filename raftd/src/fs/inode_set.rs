@@ -171,4 +171,26 @@ mod tests {
         assert!(of(0b0010_0011).inodes().eq([0, 1, 5].map(InodeNo)));
         assert!(InodeSet::all().covers(&of(255)) && !of(255).covers(&InodeSet::all()));
     }
+
+    #[test]
+    fn a_coarse_union_loses_nothing_and_fills_no_more_gaps_than_needed() {
+        for (a, b) in (0..=255).flat_map(|a| (0..=255).map(move |b| (a, b))) {
+            let exact = of(a | b);
+            for limit in 1..=4 {
+                let mut coarse = of(a);
+                coarse.add_coarsely(&of(b), limit);
+                assert!(coarse.covers(&exact));
+                assert_eq!(coarse.ranges(), exact.ranges().min(limit));
+                assert_eq!(coarse == exact, exact.ranges() <= limit);
+            }
+        }
+    }
+
+    #[test]
+    fn a_coarse_union_fills_the_smallest_gaps() {
+        let mut set = InodeSet::of([10, 100, 1000].map(InodeNo));
+        set.add_coarsely(&InodeSet(vec![13..14, 95..96, 5000..u64::MAX]), 4);
+        assert_eq!(set.0, [10..14, 95..101, 1000..1001, 5000..u64::MAX]);
+        assert_eq!(set.count_within(&(12..97)), 4);
+    }
 }

@@ -310,3 +310,48 @@ fn may_change(v: &View<'_>, op: &Op) -> Option<InodeSet> {
         _ => Some(or_all(InodeSet::touched_directly(v, op))),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use common::fs::InodeNo;
+
+    const NEW: u64 = 10_000;
+
+    fn span(range: Range<u64>) -> InodeSet {
+        let mut set = InodeSet::default();
+        set.insert(range);
+        set
+    }
+
+    #[test]
+    fn neighbors_grow_with_the_number_of_changes() {
+        let new = span(NEW..NEW + 1);
+        let cases = [
+            (15, 0),
+            (16, 64),
+            (63, 64),
+            (64, 256),
+            (255, 256),
+            (256, 1024),
+        ];
+        for (count, distance) in cases {
+            let found = neighbors(&new, &span(NEW - count..NEW));
+            assert_eq!(found, span(NEW - distance..NEW + distance), "{count}");
+        }
+    }
+
+    #[test]
+    fn sparse_or_distant_changes_have_no_neighbors() {
+        let new = span(NEW..NEW + 1);
+        let sparse = InodeSet::of((0..2 * NEW).step_by(10).map(InodeNo));
+        assert!(neighbors(&new, &sparse).is_empty());
+        assert!(neighbors(&new, &span(0..NEW - 1024)).is_empty());
+    }
+
+    #[test]
+    fn neighbors_end_at_zero_and_ignore_unallocated_numbers() {
+        assert_eq!(neighbors(&span(20..21), &span(4..20)), span(0..84));
+        assert!(neighbors(&span(NEW..u64::MAX), &span(0..NEW)).is_empty());
+    }
+}
