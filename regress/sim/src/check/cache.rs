@@ -25,7 +25,7 @@ struct Change {
     is_removal: bool,
 }
 
-/// The history of one name or mode, which must never get the same value twice.  Each event must be
+/// The history of one name, mode or ctime, which must never get the same value twice.  Each event must be
 /// reported as it happens.
 #[derive(Default)]
 pub struct Register {

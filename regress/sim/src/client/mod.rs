@@ -148,7 +148,10 @@ impl Client {
         let connect = |key| self.host.connect_mount(self.conf.id, key);
         while let Some((control, bulk)) = self.key.and_then(connect) {
             self.receive(self.connect(vec![control, bulk]));
-            self.protocol().disconnect();
+            let mut protocol = self.protocol();
+            protocol.disconnect();
+            protocol.recalls += 1;
+            self.kernel_cache().disconnect();
         }
         self.protocol().close();
     }
@@ -192,10 +195,10 @@ impl Client {
                 let status = reader.read();
                 while let Ok(Some(imsg)) = reader.get() {
                     let data = imsg.bulk().to_vec();
-                    if matches!(imsg.msg, RaftdToFused::Recall { .. }) {
-                        recalls.push((Instant::now() + self.kernel_cache().recall_delay, imsg.msg));
-                    } else {
-                        self.protocol().dispatch(imsg.msg, imsg.fd, data);
+                    let delay = self.kernel_cache().delay_of(&imsg.msg);
+                    match delay {
+                        Some(delay) => recalls.push((Instant::now() + delay, imsg.msg)),
+                        None => self.dispatch(imsg.msg, imsg.fd, data),
                     }
                 }
                 status.is_ok_and(|status| status != ReadStatus::Closed)
@@ -207,17 +210,24 @@ impl Client {
         }
     }
 
+    fn dispatch(&self, mut msg: RaftdToFused, fd: Option<OwnedFd>, data: Vec<u8>) {
+        let mut protocol = self.protocol();
+        protocol.recalls += u64::from(self.kernel_cache().note(&mut msg));
+        protocol.dispatch(msg, fd, data);
+    }
+
     fn recall(&self, msg: RaftdToFused) {
         if let RaftdToFused::Recall {
             names,
             access,
+            contents,
             number,
         } = msg
         {
             count("cache: recall");
             let mut protocol = self.protocol();
             protocol.recalls += 1;
-            self.kernel_cache().recall(&names, &access);
+            self.kernel_cache().recall([&names, &access, &contents]);
             protocol.notify(FusedToRaftd::Recalled { number });
         }
     }
@@ -259,8 +269,13 @@ impl Client {
 
     /// Sends a request, and updates the kernel's cache from its reply.
     pub fn call_through_kernel(&self, op: FsOp) -> Result<FsRep> {
+        self.send_through_kernel(op, Vec::new())
+    }
+
+    /// Like `call_through_kernel`, for a request with bulk bytes.
+    pub fn send_through_kernel(&self, op: FsOp, data: Vec<u8>) -> Result<FsRep> {
         let _exclusive = self.kernel_request.lock().unwrap();
-        let pending = self.start(op.clone());
+        let pending = self.send(op.clone(), data, ChannelKind::Control);
         let grant = pending.grant.clone();
         let reply = self.wait(pending).map(|(reply, _)| reply);
         // Like Linux, discard the TTLs of a reply that a recall has overtaken.

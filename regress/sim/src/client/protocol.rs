@@ -27,6 +27,7 @@ use common::lock::LockRange;
 use common::msg::{CacheGrant, ChannelKind, Claim, FsOp, FsRep, FusedToRaftd, RaftdToFused};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
@@ -91,7 +92,7 @@ pub struct Protocol {
     lease: Duration,
     pub renewals: Vec<Duration>,
     open_cache: OpenCache,
-    /// The number of recalls so far.
+    /// The number of recalls so far, and of other events that have ended grants.
     pub recalls: u64,
     /// The data versions of the files that this connection has invalidated whole before Resumed.
     pub first_versions: BTreeMap<InodeNo, u64>,
@@ -408,7 +409,7 @@ impl Protocol {
             }
             RaftdToFused::InvalInode {
                 ino,
-                data: Some(0),
+                data: Some(Range { start: 0, .. }),
                 version,
                 ..
             } if !self.is_resumed => {

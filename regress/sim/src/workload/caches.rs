@@ -15,22 +15,24 @@
 //! Resolves two paths through the kernel's cache, while other clients now and then change them.
 //!
 //! As check/cache.rs requires, no value returns: a file moves only from the first directory to the
-//! second, and each chmod sets a new mode.
+//! second, each chmod sets a new mode, and each change of contents sets a new ctime.
 
-use super::caller::{Caller, attr_of};
+use super::caller::{Caller, attr_of, setattr};
+use super::files::{Handle, object, write};
 use super::history::now;
 use super::names::{Area, MODE, create};
 use super::{HEALTHY_LIMIT, Workload, retry};
 use crate::check::Moment;
 use crate::check::cache::Register;
-use crate::client::kernel_cache::{Key, PERMISSIONS};
+use crate::check::file::{FileOp, Run};
+use crate::client::kernel_cache::{Key, PERMISSIONS, contents_of};
 use crate::client::{Client, Error, Result};
 use crate::host::Host;
-use crate::random::{pick, range};
+use crate::random::{below, chance, millis, pick, range, shuffle};
 use crate::report::count;
 use common::fs::{FsError, InodeNo, SetAttr};
-use common::msg::{FsOp, FsRep};
-use common::transaction::{Access, Step, Transaction, TreePath, Version};
+use common::msg::{FsOp, FsRep, LookedUp};
+use common::transaction::{Abort, Access, Step, Transaction, TreePath, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard};
 use std::thread::sleep;
@@ -38,6 +40,8 @@ use std::time::Duration;
 
 /// The name that is read in each directory.
 const FILE: &str = "file";
+/// The value of all written bytes.
+const BYTE: u8 = 1;
 
 #[derive(Clone, Copy, Debug)]
 pub enum CacheChange {
@@ -49,15 +53,38 @@ pub enum CacheChange {
     ChmodDirectory,
     /// Moves the file of the first directory to the second.
     Move,
+    /// Opens the file of the second directory, which always has one, and appends to it.
+    Write,
+    /// Also writes before a pause, during which the file stays open.
+    WriteTwice,
+    Truncate,
+    Utimes,
+    /// Gives that file a second name.
+    Link,
+    /// Removes the second name, or adds it if it is missing.
+    Unlink,
+    /// Does the same, but removes it with dfsctl.
+    RemoveLink,
 }
 
 impl CacheChange {
-    pub const ALL: [Self; 5] = [
+    pub const OF_PATHS: [Self; 5] = [
         Self::Replace,
         Self::Transaction,
         Self::ChmodFile,
         Self::ChmodDirectory,
         Self::Move,
+    ];
+    /// In this order, each removal finds a link.
+    pub const OF_CONTENTS: [Self; 8] = [
+        Self::Write,
+        Self::WriteTwice,
+        Self::Truncate,
+        Self::Utimes,
+        Self::Link,
+        Self::Unlink,
+        Self::Link,
+        Self::RemoveLink,
     ];
 }
 
@@ -82,6 +109,24 @@ impl Caches {
 
 fn file_in(dir: &Area) -> Key {
     Key::Name(dir.ino, FILE.into())
+}
+
+/// The second name of the file `ino`, which never refers to another.
+fn link_name(ino: InodeNo) -> String {
+    format!("link{ino}")
+}
+
+fn transaction(step: Step) -> FsOp {
+    let conditions = Vec::new();
+    let steps = vec![step];
+    FsOp::Transaction(Transaction { conditions, steps })
+}
+
+/// A key that a change affects, its new value if that is known, and whether it is removed.
+type Effect = (Key, Option<u64>, bool);
+
+fn new_contents(ino: InodeNo) -> Effect {
+    (Key::Contents(ino), None, false)
 }
 
 fn rename(from: &Area, name: &str, to: &Area) -> FsOp {
@@ -121,7 +166,26 @@ impl Workload {
         Ok(keys.iter().all(|key| cache.get(key).is_some()))
     }
 
-    /// Changes one of the paths.  Call it on the host of `mount`.
+    /// Does the opendir of both directories and the stat of their files.  Returns whether the kernel
+    /// then has grants for all those contents.  Call it on the host of `mount`.
+    pub fn read_contents(&self, mount: &Arc<Client>) -> Result<bool> {
+        let caller = Caller::new(self, mount);
+        let mut keys = Vec::new();
+        for dir in &self.layout().cached {
+            caller.resolve(&dir.path, dir.ino)?;
+            let file = caller.read_key(&file_in(dir))?.map(InodeNo);
+            keys.extend([dir.ino].into_iter().chain(file).map(Key::Contents));
+        }
+        // The first barrier would hide that a later answer lacks one.
+        shuffle(&mut keys);
+        for key in &keys {
+            caller.read_key(key)?;
+        }
+        let cache = mount.kernel_cache();
+        Ok(keys.iter().all(|key| cache.get(key).is_some()))
+    }
+
+    /// Changes one of the paths, or a file on it.  Call it on the host of `mount`.
     pub fn change_cached(&self, mount: &Arc<Client>, change: CacheChange) -> Result {
         let caller = Caller::new(self, mount);
         let dirs = &self.layout().cached;
@@ -130,17 +194,48 @@ impl Workload {
         }
         let [first, second] = dirs;
         let dir = pick(dirs);
+        let file_of = |dir| {
+            let ino = caller.read_key(&file_in(dir))?;
+            ino.map(InodeNo).ok_or(Error::NotExecuted)
+        };
         match change {
             CacheChange::Replace => caller.replace_file(pick(dirs), dir),
             CacheChange::Transaction => self.dfsctl(&mount.host, |caller| caller.put_file(dir)),
-            CacheChange::ChmodFile => {
-                let ino = caller.read_key(&file_in(dir))?;
-                caller.chmod(InodeNo(ino.ok_or(Error::NotExecuted)?))
-            }
+            CacheChange::ChmodFile => caller.chmod(file_of(dir)?),
             CacheChange::ChmodDirectory => caller.chmod(dir.ino),
             CacheChange::Move => {
-                let op = rename(first, FILE, second);
-                caller.change_key(op, file_in(second), None, Some(file_in(first)))
+                let effects = vec![(file_in(second), None, false), (file_in(first), None, true)];
+                caller
+                    .change_keys(rename(first, FILE, second), effects)
+                    .map(drop)
+            }
+            CacheChange::Write => caller.append_after(file_of(second)?, &[Duration::ZERO]),
+            CacheChange::WriteTwice => {
+                caller.append_after(file_of(second)?, &[Duration::ZERO, millis(100, 3000)])
+            }
+            CacheChange::Truncate => {
+                let ino = file_of(second)?;
+                let size = below(100);
+                caller
+                    .change_size(ino, setattr(ino, Some(size)), FileOp::Truncate(size))
+                    .map(drop)
+            }
+            CacheChange::Utimes => caller
+                .change_keys(setattr(file_of(second)?, None), Vec::new())
+                .map(drop),
+            CacheChange::Link => caller.link(file_of(second)?, second),
+            CacheChange::Unlink | CacheChange::RemoveLink => {
+                let ino = file_of(second)?;
+                let removed = match change {
+                    CacheChange::Unlink => caller.unlink(ino, second),
+                    _ => self.dfsctl(&mount.host, |caller| caller.remove_link(ino, second)),
+                };
+                match removed {
+                    Err(Error::Fs(FsError::NotFound)) => {
+                        return self.change_cached(mount, CacheChange::Link);
+                    }
+                    removed => removed,
+                }
             }
         }?;
         count(&format!("cache: change, {change:?}"));
@@ -155,7 +250,7 @@ impl Workload {
         }
     }
 
-    /// The names and modes that a kernel has read stale because it overstays its TTLs.
+    /// The keys that a kernel has read stale because it overstays its TTLs.
     pub fn overstayed(&self) -> BTreeSet<Key> {
         self.caches().overstayed.clone()
     }
@@ -163,15 +258,20 @@ impl Workload {
 
 impl Caller<'_> {
     fn call_through_kernel(&self, op: FsOp) -> Result<FsRep> {
-        let reply = self.client.call_through_kernel(op.clone());
+        let data = match op {
+            FsOp::Write { len, .. } => vec![BYTE; len as usize],
+            _ => Vec::new(),
+        };
+        let reply = self.client.send_through_kernel(op.clone(), data);
         reply.map_err(|e| self.classify_request(e, &op))
     }
 
-    /// Reads a name or mode as the kernel does, and checks it.  None if the file is missing.
+    /// Reads a key as the kernel does, and checks it.  None if the file is missing.
     fn read_key(&self, key: &Key) -> Result<Option<u64>> {
         let (kind, op) = match key.clone() {
             Key::Name(parent, name) => ("name", FsOp::LookupLeased { parent, name }),
             Key::Mode(ino) => ("mode", FsOp::GetattrLeased { ino }),
+            Key::Contents(ino) => ("contents", FsOp::GetattrCurrent { ino }),
         };
         let start = now();
         let cached = self.client.kernel_cache().get(key);
@@ -194,12 +294,14 @@ impl Caller<'_> {
         if let Some(attr) = &found {
             self.check_key(&Key::Mode(attr.ino), start, mode, "raftd");
         }
-        if matches!(key, Key::Mode(_)) {
-            return Ok(mode);
-        }
-        let ino = found.map(|attr| attr.ino.0);
-        self.check_key(key, start, ino, "raftd");
-        Ok(ino)
+        let value = match key {
+            Key::Mode(_) => return Ok(mode),
+            Key::Contents(_) if found.is_none() => return Ok(None),
+            Key::Contents(_) => found.as_ref().map(contents_of),
+            Key::Name(..) => found.map(|attr| attr.ino.0),
+        };
+        self.check_key(key, start, value, "raftd");
+        Ok(value)
     }
 
     fn check_key(&self, key: &Key, start: Moment, value: Option<u64>, source: &str) {
@@ -219,29 +321,37 @@ impl Caller<'_> {
         }
     }
 
-    /// Executes and records `op`, which sets `key`, to `value` if known, and removes `removed`.
-    fn change_key(&self, op: FsOp, key: Key, value: Option<u64>, removed: Option<Key>) -> Result {
+    /// Executes and records `op`, which has these `effects`, and also changes the contents of the
+    /// inodes that it gives by number.
+    fn change_keys(&self, op: FsOp, mut effects: Vec<Effect>) -> Result<FsRep> {
         let client = &self.client.name;
         let start = now();
-        trace!("cache: {client}: {key}: changing to {value:?}");
-        let mut effects = vec![(&key, value, false)];
-        effects.extend(removed.iter().map(|key| (key, None, true)));
-        for &(key, _, is_removal) in &effects {
+        effects.extend(op.edit().inodes().map(new_contents));
+        for (key, value, is_removal) in &effects {
+            trace!("cache: {client}: {key}: changing to {value:?}");
             self.workload
                 .caches()
                 .register(key)
-                .begin(start, is_removal);
+                .begin(start, *is_removal);
         }
         let result = match self.call_through_kernel(op) {
+            Ok(FsRep::Aborted(Abort::Step {
+                error: error @ FsError::NotFound,
+                ..
+            })) => Err(Error::Fs(error)),
             Ok(FsRep::Aborted(_)) => Err(Error::NotExecuted),
-            result => result.map(drop),
+            result => result,
         };
-        trace!("cache: {client}: {key}: change to {value:?}: {result:?}");
+        for (key, ..) in effects.iter().filter(|it| matches!(it.0, Key::Contents(_))) {
+            self.client.kernel_cache().remove(key);
+        }
         let end = now();
+        let outcome = result.as_ref().map(drop);
         let mut caches = self.workload.caches();
-        for (key, value, _) in effects {
-            match result {
-                Ok(()) => caches.register(key).acknowledge(start, end, value),
+        for (key, value, _) in &effects {
+            trace!("cache: {client}: {key}: change to {value:?}: {outcome:?}");
+            match outcome {
+                Ok(()) => caches.register(key).acknowledge(start, end, *value),
                 Err(Error::Indeterminate) => {}
                 Err(_) => caches.register(key).cancel(start),
             }
@@ -251,10 +361,11 @@ impl Caller<'_> {
 
     fn replace_file(&self, from: &Area, dir: &Area) -> Result {
         let name = self.workload.unique().to_string();
-        let ino = attr_of(self.call_through_kernel(create(from.ino, name.clone().into()))?).ino;
+        let ino = attr_of(self.change_keys(create(from.ino, name.clone().into()), Vec::new())?).ino;
         self.client.release(ino);
         self.check_key(&Key::Mode(ino), now(), Some(MODE.into()), "raftd");
-        self.change_key(rename(from, &name, dir), file_in(dir), Some(ino.0), None)?;
+        let effects = vec![(file_in(dir), Some(ino.0), false), new_contents(ino)];
+        self.change_keys(rename(from, &name, dir), effects)?;
         if self.client.kernel_cache().get(&file_in(dir)).is_some() {
             count("cache: TTL kept in a rename");
         }
@@ -269,14 +380,81 @@ impl Caller<'_> {
             ..Access::default()
         };
         let staged = Version::of(&attr);
-        let conditions = Vec::new();
-        let steps = vec![Step::Put {
+        let op = transaction(Step::Put {
             path,
             staged,
             access,
-        }];
-        let op = FsOp::Transaction(Transaction { conditions, steps });
-        self.change_key(op, file_in(dir), Some(attr.ino.0), None)
+        });
+        let effects = vec![
+            (file_in(dir), Some(attr.ino.0), false),
+            new_contents(dir.ino),
+        ];
+        self.change_keys(op, effects).map(drop)
+    }
+
+    /// Opens a file for writing, and appends to it after each of the `pauses`.  A write counts as
+    /// acknowledged at its final reply, for which fsync(2) and close(2) wait.
+    fn append_after(&self, ino: InodeNo, pauses: &[Duration]) -> Result {
+        let opened = now();
+        let open = FsOp::Open {
+            ino,
+            write: true,
+            looked_up: LookedUp::Unpinned,
+        };
+        let mut size = attr_of(self.call(open)?).size;
+        let _handle = Handle::new(&self.client, ino, opened);
+        for pause in pauses {
+            sleep(*pause);
+            let run = Run {
+                byte: BYTE,
+                len: 10,
+            };
+            let (op, _) = write(ino, run, size, true, chance(0.5));
+            size = self.change_size(ino, op, FileOp::Append(run, None))?;
+        }
+        Ok(())
+    }
+
+    /// Executes `op`, and enters it as `change` in the file's history, against which snapshots are
+    /// checked.  Returns the new size.
+    fn change_size(&self, ino: InodeNo, op: FsOp, mut change: FileOp) -> Result<u64> {
+        if self.workload.history().files.is_saturated(&object(ino)) {
+            return Err(Error::NotExecuted);
+        }
+        let start = now();
+        let reply = self.change_keys(op, Vec::new());
+        if let (FileOp::Append(_, at), Ok(FsRep::Written { offset, .. })) = (&mut change, &reply) {
+            *at = Some(*offset);
+        }
+        if matches!(reply, Ok(_) | Err(Error::Indeterminate)) {
+            let event = self.event(start, reply.is_ok(), change);
+            self.workload.history().files.push(object(ino), event);
+        }
+        reply.map(|reply| attr_of(reply).size)
+    }
+
+    fn link(&self, ino: InodeNo, dir: &Area) -> Result {
+        let op = FsOp::Link {
+            ino,
+            parent: dir.ino,
+            name: link_name(ino).into(),
+        };
+        self.change_keys(op, Vec::new()).map(drop)
+    }
+
+    fn unlink(&self, ino: InodeNo, dir: &Area) -> Result {
+        let op = FsOp::Unlink {
+            parent: dir.ino,
+            name: link_name(ino).into(),
+        };
+        self.change_keys(op, vec![new_contents(ino)]).map(drop)
+    }
+
+    fn remove_link(&self, ino: InodeNo, dir: &Area) -> Result {
+        let path = TreePath(format!("{}/{}", dir.path, link_name(ino)).into());
+        let effects = [ino, dir.ino].map(new_contents).into();
+        self.change_keys(transaction(Step::Remove { path }), effects)
+            .map(drop)
     }
 
     fn chmod(&self, ino: InodeNo) -> Result {
@@ -295,6 +473,7 @@ impl Caller<'_> {
             early: false,
             owner: None,
         };
-        self.change_key(op, Key::Mode(ino), Some(mode.into()), None)
+        self.change_keys(op, vec![(Key::Mode(ino), Some(mode.into()), false)])
+            .map(drop)
     }
 }

@@ -102,6 +102,7 @@ impl Mix {
             mount.strict = self.strict && !mount.ahead && chance(0.5);
             mount
         };
-        (0..=u32::from(chance(0.2))).map(draw).collect()
+        let has_two = chance(if self.has_caches { 0.4 } else { 0.2 });
+        (0..=u32::from(has_two)).map(draw).collect()
     }
 }

@@ -21,7 +21,7 @@
 //! | `/fill` | new directories with write delegations; a lock file | `filling`, `targeted` |
 //! | `/lock` | locks and fenced writes | `locks`, `rivals` |
 //! | `/journal`, `/table`, `/guarded` | changes under that lock | `guarded` |
-//! | `/cache1`, `/cache2` | names and modes that kernels cache | `caches` |
+//! | `/cache1`, `/cache2` | names and attributes that kernels cache | `caches` |
 //! | `/space` | files that fill small disks | `space` |
 
 mod caches;

@@ -102,15 +102,25 @@ impl Worker<'_> {
             Action::ReadHeavily => self.read_heavily(&mut caller),
             Action::ReadCached => {
                 let delay = millis(1, 1000) * u32::from(chance(0.2));
-                caller.client.kernel_cache().recall_delay = delay;
+                let mount = &caller.client;
+                let set_delay = |delay| {
+                    let mut cache = mount.kernel_cache();
+                    cache.recall_delay = delay;
+                    cache.contents_delay = delay;
+                };
+                set_delay(delay);
                 let result = (0..range(20..=120))
                     .take_while(|_| !workload.is_stopped())
-                    .try_for_each(|_| workload.read_cached(&caller.client).map(drop));
-                caller.client.kernel_cache().recall_delay = Duration::ZERO;
+                    .try_for_each(|_| {
+                        workload.read_cached(mount)?;
+                        workload.read_contents(mount).map(drop)
+                    });
+                set_delay(Duration::ZERO);
                 result
             }
             Action::ChangeCached => {
-                workload.change_cached(&caller.client, *pick(&CacheChange::ALL))
+                let changes = *pick(&[&CacheChange::OF_PATHS[..], &CacheChange::OF_CONTENTS]);
+                workload.change_cached(&caller.client, *pick(changes))
             }
         }
     }

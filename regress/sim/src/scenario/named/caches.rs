@@ -12,18 +12,18 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Scripted tests of cached names and permissions.  In each round the kernel of one mount, the holder, has TTLs when
+//! Scripted tests of cached names and attributes.  In each round the kernel of one mount, the holder, has TTLs when
 //! a fault begins, and keeps reading while another client makes a change.
 
 use super::Scenario;
 use super::mounts::{call_mount, new_directory_ahead};
 use super::test_file::await_that;
 use crate::check::file::Run;
-use crate::client::kernel_cache::{KernelCache, Key, PERMISSIONS};
+use crate::client::kernel_cache::{Key, PERMISSIONS};
 use crate::client::{Client, Error};
 use crate::host::WRITE_MAX;
 use crate::kernel::now;
-use crate::random::{chance, pick};
+use crate::random::{below, chance, pick};
 use crate::scenario::cluster::Cluster;
 use crate::scenario::fault::Fault::*;
 use crate::scenario::fault::around;
@@ -34,6 +34,7 @@ use common::conf::{Mount, MountId};
 use common::ctl::CtlReq;
 use common::fs::{FsError, InodeNo, SetAttr};
 use common::msg::{ChannelKind, FsOp};
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::{JoinHandle, sleep};
@@ -65,6 +66,8 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     cache_second_mount,
     cache_lease_before_delegation,
     cache_overstayed_ttl,
+    contents_through_faults,
+    contents_of_slow_holder,
 ];
 
 /// Three idle nodes, each with one mount for reads and one for changes.
@@ -72,6 +75,8 @@ struct Test {
     cluster: Arc<Cluster>,
     readers: [Arc<Client>; 3],
     writers: [Arc<Client>; 3],
+    /// The holder also needs grants for contents, and reads those.
+    has_contents: bool,
 }
 
 /// `id` must differ from those of the workload's mounts.
@@ -106,8 +111,17 @@ pub fn add_edited_mount(
     client
 }
 
-/// Runs `round` for each kind of change.  Its last argument has the hosts, with the leader first.
+/// Runs `round` for each change of a path.  Its last argument has the hosts, with the leader first.
 fn each_change(round: impl Fn(&Test, CacheChange, [usize; 3])) -> Arc<Cluster> {
+    run_rounds(false, round)
+}
+
+/// Like `each_change`, but the holder also caches contents, and those are changed too.
+fn each_change_of_contents(round: impl Fn(&Test, CacheChange, [usize; 3])) {
+    run_rounds(true, round);
+}
+
+fn run_rounds(has_contents: bool, round: impl Fn(&Test, CacheChange, [usize; 3])) -> Arc<Cluster> {
     let cluster = Cluster::form(Layout::static_peers(3));
     cluster.workload.finish(&[]);
     let [readers, writers] = [2, 3].map(|id| [1, 2, 3].map(|host| add_mount(&cluster, host, id)));
@@ -115,11 +129,15 @@ fn each_change(round: impl Fn(&Test, CacheChange, [usize; 3])) -> Arc<Cluster> {
         cluster,
         readers,
         writers,
+        has_contents,
     };
     // The workload may have moved a file away.
     let host = test.cluster.node(test.cluster.leader()).host.clone();
     test.cluster.workload.restore_cached(&host);
-    for change in CacheChange::ALL {
+    let of_contents = CacheChange::OF_CONTENTS
+        .into_iter()
+        .filter(|_| has_contents);
+    for change in of_contents.chain(CacheChange::OF_PATHS) {
         let leader = test.cluster.leader();
         round(
             &test,
@@ -186,7 +204,7 @@ impl Test {
     fn gets_ttls(&self, host: usize) -> bool {
         let workload = self.cluster.workload.clone();
         let mount = self.writers[host - 1].clone();
-        *mount.kernel_cache() = KernelCache::default();
+        mount.kernel_cache().clear();
         let read = move || workload.read_cached(&mount);
         let probe = self.cluster.node(host).host.spawn("probe", read);
         probe
@@ -203,9 +221,12 @@ impl Test {
             let mount = self.readers[holder - 1].clone();
             let has_ttls = has_ttls.clone();
             let is_over = is_over.clone();
+            let has_contents = self.has_contents;
             move || {
                 while !is_over.load(Relaxed) {
-                    has_ttls.store(workload.read_cached(&mount) == Ok(true), Relaxed);
+                    let has_paths = workload.read_cached(&mount) == Ok(true);
+                    let has_rest = !has_contents || workload.read_contents(&mount) == Ok(true);
+                    has_ttls.store(has_paths && has_rest, Relaxed);
                 }
             }
         });
@@ -233,8 +254,8 @@ impl Test {
     fn change(&self, host: usize, change: CacheChange) {
         self.cluster.retry("change", || {
             match self.start_change(host, change).join().unwrap() {
-                // An earlier attempt that timed out may have moved the file.
-                Ok(()) | Err(Error::Fs(FsError::NotFound)) => Ok(()),
+                // An earlier attempt that timed out may have moved or linked the file.
+                Ok(()) | Err(Error::Fs(FsError::NotFound | FsError::Exists)) => Ok(()),
                 Err(e) => Err(format!("{change:?}: {e:?}")),
             }
         });
@@ -384,6 +405,64 @@ fn cache_second_mount() {
     each_change(|test, change, hosts| {
         let host = *pick(&hosts);
         test.round(change, host, host, |_| ());
+    });
+}
+
+/// No size, time, link count or listing is stale after a lost lease, an election or a restart.
+fn contents_through_faults() {
+    let rounds = Cell::new(below(6));
+    each_change_of_contents(|test, change, [leader, a, b]| {
+        let number = rounds.replace(rounds.get() + 1) % 6;
+        let (holder, writer) = match number {
+            0..=2 => (a, *pick(&[leader, b])),
+            3 => (leader, a),
+            4 => (*pick(&[leader, b]), a),
+            _ => (a, *pick(&[leader, a])),
+        };
+        test.round(change, holder, writer, |cluster| match number {
+            0 => drop(cluster.inject(Delay(around(holder), 4 * DISTANCE))),
+            1 | 3 => {
+                cluster.inject(ClockDrift(holder, -40_000));
+                cluster.inject(pick(&[Cut, Reject])(around(holder)));
+            }
+            2 => {
+                cluster.inject(Cut(around(holder)));
+                cluster.inject(KillRaftd(leader));
+            }
+            4 => {
+                let id = cluster.node(writer).state().id;
+                let _ = cluster.node(leader).command(CtlReq::Transfer(Some(id)));
+            }
+            _ => {
+                cluster.inject(KillRaftd(holder));
+                await_that("restart", || cluster.node(holder).host.is_ready());
+            }
+        });
+    });
+}
+
+/// A change waits for a mount that is slow to give up contents, on its own node as on another, but
+/// only until the lease of that mount ends.
+fn contents_of_slow_holder() {
+    let rounds = Cell::new(below(2));
+    each_change_of_contents(|test, change, hosts| {
+        let holder = *pick(&hosts);
+        let is_sibling = rounds.replace(rounds.get() + 1) % 2 == 0;
+        let writer = if is_sibling { holder } else { holder % 3 + 1 };
+        let set_delay = |delay| test.readers[holder - 1].kernel_cache().contents_delay = delay;
+        test.while_reading(holder, || {
+            set_delay(*pick(&[ms(50), RECALL_TIME, secs(2)]));
+            let start = now();
+            test.change(writer, change);
+            // The others have several steps, each of which may wait.
+            if matches!(
+                change,
+                CacheChange::Truncate | CacheChange::Utimes | CacheChange::Link
+            ) {
+                check_wait(change, now() - start, FAILED_WAIT_MAX);
+            }
+        });
+        set_delay(Duration::ZERO);
     });
 }
 
@@ -563,7 +642,9 @@ fn cache_overstayed_ttl() {
         test.round(change, holder, leader, |_| {
             test.readers[holder - 1].kernel_cache().overstay = ms(300);
         });
-        *test.readers[holder - 1].kernel_cache() = KernelCache::default();
+        let mut cache = test.readers[holder - 1].kernel_cache();
+        cache.overstay = Duration::ZERO;
+        cache.clear();
     });
     let stale = cluster.workload.overstayed();
     let names = stale
