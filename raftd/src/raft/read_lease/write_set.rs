@@ -44,6 +44,8 @@ use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Class, Op};
 use crate::fs::{Change, batch, delegation, revoked};
 use crate::meta::{Meta, MetaError, View};
+use common::fs::InodeNo;
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -56,6 +58,9 @@ const RANGES_MAX: usize = 256;
 /// only a few times after their first 16 files, and fewer changing files cost no other its cache.
 const DISTANCES: [u64; 3] = [1024, 256, 64];
 const DENSITY: u64 = 8;
+/// A streak has this many inodes at most, and ends if no further one changes for `STREAK_GAP`.
+const STREAK_MAX: usize = 32;
+const STREAK_GAP: Duration = Duration::from_millis(700);
 
 /// The last index of the leader's log, and its applied index.
 #[derive(Clone, Copy, Default)]
@@ -76,6 +81,32 @@ pub struct WriteSet {
     /// When the last proposal was submitted.
     logged: Option<Instant>,
     closed: Option<Period>,
+    streak: Streak,
+}
+
+/// The last inodes that have changed one soon after another.  A writer that waits for a distant
+/// node at each file changes too few in a period to have their neighbors excluded.
+#[derive(Default)]
+struct Streak {
+    inodes: VecDeque<InodeNo>,
+    extended: Option<Instant>,
+}
+
+impl Streak {
+    fn extend(&mut self, changed: &InodeSet, now: Instant) {
+        if self.extended.is_some_and(|at| at + STREAK_GAP <= now) {
+            self.inodes.clear();
+        }
+        for ino in changed.inodes().take(STREAK_MAX) {
+            if !self.inodes.contains(&ino) {
+                if self.inodes.len() == STREAK_MAX {
+                    self.inodes.pop_front();
+                }
+                self.inodes.push_back(ino);
+                self.extended = Some(now);
+            }
+        }
+    }
 }
 
 struct Period {
@@ -98,6 +129,7 @@ impl WriteSet {
             renamed: InodeSet::default(),
             logged,
             closed: None,
+            streak: Streak::default(),
         }
     }
 
@@ -145,6 +177,8 @@ impl WriteSet {
         }
         self.logged = Some(now);
         if self.scope.is_all() {
+            // In a small file system, the streak's own neighbors can be all inodes.
+            self.streak.extended = Some(now);
             return InodeSet::all();
         }
         let v = meta.read();
@@ -179,6 +213,7 @@ impl WriteSet {
         let mut existing = changed.clone();
         existing.subtract(&self.unallocated);
         self.changed.add_coarsely(&existing, RANGES_MAX);
+        self.streak.extend(&existing, now);
         if uses_names {
             changed.add(&self.renamed);
             if let Some(closed) = &self.closed {
@@ -203,6 +238,7 @@ impl WriteSet {
     pub fn widen(&mut self, changed: &InodeSet) -> InodeSet {
         let mut recent = self.changed.clone();
         self.closed.iter().for_each(|it| recent.add(&it.changed));
+        recent.add(&InodeSet::of(self.streak.inodes.iter().copied()));
         self.add(&neighbors(changed, &recent));
         self.add(changed);
         self.scope.clone()
@@ -314,7 +350,6 @@ fn may_change(v: &View<'_>, op: &Op) -> Option<InodeSet> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use common::fs::InodeNo;
 
     const NEW: u64 = 10_000;
 
@@ -339,6 +374,20 @@ mod tests {
             let found = neighbors(&new, &span(NEW - count..NEW));
             assert_eq!(found, span(NEW - distance..NEW + distance), "{count}");
         }
+    }
+
+    #[test]
+    fn a_streak_lasts_only_while_further_inodes_change() {
+        let mut streak = Streak::default();
+        let start = Instant::now();
+        let mut change = |ino: u64, step: u32| {
+            streak.extend(&span(ino..ino + 1), start + STREAK_GAP / 2 * step);
+            streak.inodes.len()
+        };
+        for step in 0..40u32 {
+            assert_eq!(change(step.into(), step), STREAK_MAX.min(step as usize + 1));
+        }
+        assert_eq!([change(39, 40), change(39, 41)], [STREAK_MAX, 1]);
     }
 
     #[test]

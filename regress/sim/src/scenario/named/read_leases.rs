@@ -454,13 +454,13 @@ fn slow_changes_keep_own_lease() {
     test.cluster.finish();
 }
 
-/// A writer that changes one file after another waits for five revocations, and then for at most
-/// one a second.  The first change ends an idle period of the write set, and four in the next period
-/// exclude the whole block of inode numbers.  Each later period has to exclude the block again.
+/// A writer that changes one file after another waits for 16 revocations, and then for at most one
+/// a second.  The last of those 16 also excludes the neighboring inodes, and each later period of the
+/// write set has to exclude them again.
 fn far_reader_rarely_delays_writer() {
     let test = Test::new();
     let [leader, reader, _] = test.hosts();
-    let files = Vec::from_iter((0..30).map(|number| test.add_file(leader, &format!("{number}"))));
+    let files = Vec::from_iter((0..60).map(|number| test.add_file(leader, &format!("{number}"))));
     test.make_far_holder(reader, "0");
     let mut delayed_at = Vec::new();
     for ino in files {
@@ -470,7 +470,7 @@ fn far_reader_rarely_delays_writer() {
         }
         sleep(ms(80));
     }
-    let mut later = delayed_at.windows(2).skip(4);
+    let mut later = delayed_at.windows(2).skip(15);
     if delayed_at.is_empty() || later.any(|pair| pair[1] - pair[0] < secs(1)) {
         fail!("read lease: changes have waited for a revocation at {delayed_at:?}");
     }
