@@ -99,24 +99,31 @@ impl Client {
         deadline: Instant,
     ) {
         let is_covered = |ino| self.lease().covers_contents(ino, self.applied());
-        if !self.to_global_ino(ino).is_ok_and(is_covered) {
-            let inodes = self.to_inode_set([ino]);
-            let barrier = self.pass_barrier(id, &inodes, deadline);
-            let mut barrier = pin!(self.unless_quorum_lost(barrier));
-            let passed = match timeout(CONTACT_CHECK, &mut barrier).await {
-                Ok(passed) => passed,
-                Err(_) => {
-                    if self.mounts.read_barrier.has_leader_contact() {
-                        self.push(&RaftdToFused::Progress { id });
-                    }
-                    barrier.await
-                }
-            };
-            if let Err(e) = passed {
-                return self.reply(id, 0, Err(e));
+        let op = FsOp::Getattr { ino };
+        let mut ready = pin!(async {
+            if !self.to_global_ino(ino).is_ok_and(is_covered) {
+                let inodes = self.to_inode_set([ino]);
+                let barrier = self.pass_barrier(id, &inodes, deadline);
+                self.unless_quorum_lost(barrier).await?;
             }
+            match self.pending_inode(&op) {
+                Some(ino) => self.wait_pending(id, ino, deadline).await,
+                None => Ok(()),
+            }
+        });
+        let ready = match timeout(CONTACT_CHECK, &mut ready).await {
+            Ok(ready) => ready,
+            Err(_) => {
+                if self.mounts.read_barrier.has_leader_contact() {
+                    self.push(&RaftdToFused::Progress { id });
+                }
+                ready.await
+            }
+        };
+        match ready {
+            Ok(()) => self.reply_to_read(id, op.clone(), deadline),
+            Err(e) => self.reply(id, 0, Err(e)),
         }
-        self.serve_read(id, FsOp::Getattr { ino }, deadline);
     }
 
     /// Serves a lookup that must be current: from local state if the read lease covers the result,

@@ -146,7 +146,7 @@ impl Client {
     /// Executes a read-only request, and replies with the log index as of which the answer holds.
     /// A missing name is looked up again after a read barrier, unless this node has a write
     /// delegation of the directory (`is_latest`).  A checksum mismatch waits for repair.
-    fn reply_to_read(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
+    pub(super) fn reply_to_read(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         if let Err(e) = self.check_age() {
             return self.reply(id, 0, Err(e));
         }
