@@ -672,6 +672,7 @@ impl<W> Inodes<W> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::{SystemTime, UNIX_EPOCH};
 
     #[test]
     fn inodes_stay_while_known_or_active() {

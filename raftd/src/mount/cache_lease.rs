@@ -249,7 +249,9 @@ impl Client {
     /// nodes.  Returns the future to await before proposing it, if any.
     pub(super) fn begin_local_change(&self, request: &MutationRequest) -> Option<Release> {
         let contents = self.changed_for_siblings(&request.op);
-        let (change, here) = (self.lease()).begin_change(self.id.0, &request.op, contents)?;
+        let (change, here) = self
+            .lease()
+            .begin_change(self.id.0, &request.op, contents)?;
         self.local_changes.lock().insert(request.id, change);
         // These callers are not meant to wait for the leader.
         let is_announced = !request.early && !self.conf.ahead;
