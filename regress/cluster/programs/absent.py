@@ -56,13 +56,13 @@ def saves_take_no_space():
     eventually(lambda: inodes() <= before)
 
 
-def held():
+def held(flags=os.O_RDWR):
     """A file that is open on node 3, which is not the leader."""
     eventually(lambda: inodes() == 2)
     make_leader(1)
     put(f"{A}/held", DATA)
     everywhere("held")
-    return os.open(f"{C}/held", os.O_RDWR)
+    return os.open(f"{C}/held", flags)
 
 
 def goes_on(fd):
@@ -90,7 +90,8 @@ goes_on(fd)
 
 # A stalled node loses its quorum, and names the disk as the cause.
 STALLED = "no quorum: committed entries are not applied: check the disk"
-fd, before = held(), logged(3, STALLED)
+# Each child closes this descriptor, and would wait for the change if it could write.
+fd, before = held(os.O_RDONLY), logged(3, STALLED)
 subprocess.check_call(["fsfreeze", "-f", f"{CLUSTER}/n3/db"])
 try:
     # By descriptor: a lookup might wait too, and the change would then be refused at once.
@@ -101,6 +102,9 @@ finally:
     subprocess.check_call(["fsfreeze", "-u", f"{CLUSTER}/n3/db"])
 toucher.wait()
 check(b'"waits_for":"disk"' in requests and b'"quorum"' not in requests, requests)
+os.close(fd)
+ctl("wait", 3)
+fd = os.open(f"{C}/held", os.O_RDWR)
 os.unlink(f"{A}/held")
 goes_on(fd)
 

@@ -447,7 +447,7 @@ fn contents_of_slow_holder() {
     let rounds = Cell::new(below(2));
     each_change_of_contents(|test, change, hosts| {
         let holder = *pick(&hosts);
-        let is_sibling = rounds.replace(rounds.get() + 1) % 2 == 0;
+        let is_sibling = rounds.replace(rounds.get() + 1).is_multiple_of(2);
         let writer = if is_sibling { holder } else { holder % 3 + 1 };
         let set_delay = |delay| test.readers[holder - 1].kernel_cache().contents_delay = delay;
         test.while_reading(holder, || {
