@@ -43,6 +43,15 @@ def write_mapped():
         pages.flush()
 
 
+def mapping_is_refused():
+    fd = os.open(f"{A}/sparse", os.O_RDWR)
+    pages = mmap.mmap(fd, 0)
+    pages[0] = 1
+    fails(errno.ENOSPC, pages.flush)
+    pages.close()
+    fails(errno.EIO, os.close, fd)
+
+
 def is_refused():
     fails(errno.ENOSPC, os.mkdir, f"{A}/dir")
     for name in ("root", "user"):
@@ -51,7 +60,7 @@ def is_refused():
         os.pwrite(fd, DATA, 0)
     if IS_LINUX:
         fails(errno.ENOSPC, os.posix_fallocate, fd, 0, 1 << 20)
-        fails(errno.ENOSPC, write_mapped)
+        mapping_is_refused()
     os.unlink(f"{A}/root")
 
 
