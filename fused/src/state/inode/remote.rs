@@ -71,10 +71,11 @@ impl<W> Inode<W> {
         self.active.as_mut().map(|active| &mut active.remote)
     }
 
-    /// Keeps the newest attributes of an open file, for `fallback`.
+    /// Keeps the newest attributes of an open file for `fallback`, if they may be cached.  Others may
+    /// show another mount's uncommitted change (`ahead yes`).
     pub fn keep_fallback(&mut self, attr: &Attr) {
-        let is_settled = self.is_open() && !self.has_pending();
-        if let Some(remote) = self.remote().filter(|_| is_settled) {
+        let may_keep = self.is_granted && self.is_open() && !self.has_pending();
+        if let Some(remote) = self.remote().filter(|_| may_keep) {
             remote.fallback = Some(Box::new(attr.clone()));
         }
     }
