@@ -34,6 +34,7 @@ use common::fs::{FsError, InodeNo, SetAttr};
 use common::msg::{FsOp, FsRep, LookedUp};
 use common::transaction::{Abort, Access, Step, Transaction, TreePath, Version};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 use std::thread::sleep;
 use std::time::Duration;
@@ -275,7 +276,10 @@ impl Caller<'_> {
         };
         let start = now();
         let cached = self.client.kernel_cache().get(key);
-        if cached.is_some() && !self.client.is_unmounted() {
+        // At the lowest cluster version, only raftd's answers for contents are sure to be current.
+        let is_old_version = self.workload.has_old_version.load(Ordering::Relaxed);
+        let is_recalled = !(is_old_version && matches!(key, Key::Contents(_)));
+        if cached.is_some() && is_recalled && !self.client.is_unmounted() {
             count(&format!("cache: {kind} used within its TTL"));
             self.check_key(key, start, cached, "kernel");
             return Ok(cached);

@@ -229,7 +229,7 @@ impl Caller<'_> {
                 _ => unreachable!("{op:?} is no change"),
             };
             let op = match op {
-                FileOp::Masked(run, at, _) if self.lacks_masks() => FileOp::Write(run, at),
+                FileOp::Masked(run, at, _) if self.has_old_version() => FileOp::Write(run, at),
                 op => op,
             };
             (counter, op, now(), client.send(request, data, channel))
@@ -287,8 +287,8 @@ impl Caller<'_> {
         }
     }
 
-    fn lacks_masks(&self) -> bool {
-        self.workload.lacks_masks.load(Ordering::Relaxed)
+    fn has_old_version(&self) -> bool {
+        self.workload.has_old_version.load(Ordering::Relaxed)
     }
 
     /// Draws a masked write, or a plain one if the cluster version may rise before raftd gets it.
@@ -296,7 +296,7 @@ impl Caller<'_> {
         let run = self.draw_run();
         let offset = self.draw_offset();
         let version = digests::store(self.client.host.index).cluster_version();
-        if version < MASKED_SINCE && !self.lacks_masks() {
+        if version < MASKED_SINCE && !self.has_old_version() {
             return FileOp::Write(run, offset);
         }
         let mut ends = Vec::from_iter((0..2 * range(1..=3)).map(|_| range(0..=run.len)));

@@ -181,7 +181,7 @@ pub struct Workload {
     last_unique: AtomicU64,
     has_disk_faults: AtomicBool,
     has_quotas: AtomicBool,
-    lacks_masks: AtomicBool,
+    has_old_version: AtomicBool,
     history: Mutex<History>,
     attempts: Mutex<Vec<Attempt>>,
     grants: Mutex<Vec<Grant>>,
@@ -238,7 +238,7 @@ impl Workload {
             last_unique: AtomicU64::new(0),
             has_disk_faults: AtomicBool::new(false),
             has_quotas: AtomicBool::new(false),
-            lacks_masks: AtomicBool::new(false),
+            has_old_version: AtomicBool::new(false),
             history: Mutex::default(),
             attempts: Mutex::default(),
             grants: Mutex::default(),
@@ -359,10 +359,10 @@ impl Workload {
         self.has_quotas.store(true, Ordering::Relaxed);
     }
 
-    /// Expects a masked write to store all its bytes.  The scenario must keep the cluster version
-    /// below that of masks until `finish`.
-    pub fn expect_no_masks(&self) {
-        self.lacks_masks.store(true, Ordering::Relaxed);
+    /// Expects a masked write to store all its bytes, and cached contents to be used without recalls.
+    /// The scenario must keep the lowest cluster version until `finish`.
+    pub fn expect_old_version(&self) {
+        self.has_old_version.store(true, Ordering::Relaxed);
     }
 
     /// Permits EIO and ENOSPC from now on.

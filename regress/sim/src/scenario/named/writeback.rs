@@ -239,7 +239,7 @@ fn remote_bytes_on_dirty_mount() {
 /// Below the cluster version of masks, raftd logs a plain write, which older nodes can apply.
 fn masked_writes_at_lowest_version() {
     let (cluster, _) = Cluster::form_at_lowest_version();
-    cluster.workload.expect_no_masks();
+    cluster.workload.expect_old_version();
     cluster.workload.begin();
     for host in [1, 2] {
         cluster.work(secs(3));
