@@ -44,6 +44,7 @@ use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Class, Op};
 use crate::fs::{Change, batch, delegation, revoked};
 use crate::meta::{Meta, MetaError, View};
+use common::edit::Edit;
 use common::fs::InodeNo;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -74,7 +75,7 @@ pub struct WriteSet {
     scope: InodeSet,
     /// Those of them that existed and have really changed.
     changed: InodeSet,
-    /// The inode numbers that were unallocated when the period began.  Any noted write includes them.
+    /// The inode numbers that were unallocated when the period began.
     unallocated: InodeSet,
     /// The inodes to which the node's own renames and links may have given a new name.
     renamed: InodeSet,
@@ -162,9 +163,10 @@ impl WriteSet {
     }
 
     /// Before `ops` are logged: adds the inodes that they may change to the write set, and returns
-    /// those that no lease may cover.  Any change also adds all unallocated inode numbers, for the
-    /// files that it may create.  With `are_own`, the node that holds the leases has proposed them,
-    /// and the inodes of renames and links are only remembered.
+    /// those that no lease may cover.  Unless a change names its one inode, it also adds all
+    /// unallocated inode numbers, for the files that it may create or find.  With `are_own`, the
+    /// node that holds the leases has proposed them, and the inodes of renames and links are only
+    /// remembered.
     pub fn note_proposed(
         &mut self,
         meta: &Meta,
@@ -199,7 +201,9 @@ impl WriteSet {
                 &mut changed
             };
             into.add(&scope);
-            into.add(&self.unallocated);
+            if !matches!(op.edit(), Edit::Inode(..)) {
+                into.add(&self.unallocated);
+            }
             let is_by_path = matches!(op.describe(), Class::ByPath(_));
             uses_names |= !is_checked && (is_by_path || op.edit().removes_names());
         };
