@@ -224,6 +224,12 @@ impl Peers {
         others.clone().filter(is_near).count() >= others.count().div_ceil(2).max(1)
     }
 
+    /// The shortest of the last few round trips to the peer.
+    pub fn recent_trip(&self, id: NodeId) -> Option<Duration> {
+        let trips = self.get(id, |peer| peer.last_trips)?;
+        trips.into_iter().filter(|trip| !trip.is_zero()).min()
+    }
+
     /// Whether each of the last few round trips to the peer has taken longer than `limit`.
     pub fn is_farther_than(&self, id: NodeId, limit: Duration) -> bool {
         let is_farther = |peer: &Peer| peer.last_trips.iter().all(|trip| *trip > limit);

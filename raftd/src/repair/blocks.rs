@@ -21,6 +21,7 @@
 //! must match it.  The checksum is presumed corrupt too only if every data node has answered, and
 //! at least two agree on another value that none contradicts.
 
+use super::nearest::{self, Source};
 use super::{
     applied_index, is_replaying, no_source, pause, pause_blocking, request, source, wait_applied,
     wait_replayed,
@@ -323,7 +324,7 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
     let mut answered = vec![consensus.id()];
     let mut replies = Vec::new();
     let mut is_behind = false;
-    for node in consensus.peers.sources() {
+    for Source { node, .. } in nearest::sources(&consensus.peers) {
         let blocks = match request(consensus, node, PeerMsg::Fetch(fetch.clone())).await {
             Ok(PeerMsg::FetchRep(blocks)) => blocks,
             Ok(_) => continue,

@@ -20,6 +20,7 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `resync`, `resync_data` | when to resync, and the transfer of metadata; then of file data |
+//! | `nearest` | which peers are asked first |
 //! | `source` | serves metadata and blocks to peers |
 //! | `blocks` | repairs blocks that failed their checksum |
 //! | `scrub` | reads everything in the background to find damage |
@@ -28,6 +29,7 @@
 
 pub mod blocks;
 pub mod divergence;
+mod nearest;
 pub mod resync;
 pub mod resync_data;
 pub mod scrub;
@@ -36,7 +38,7 @@ pub mod verify;
 
 use crate::env::clock::{Instant, sleep, timeout};
 use crate::env::tuning::orders_allocation;
-use crate::peer::wire::PeerMsg;
+use crate::peer::wire::{PeerMsg, Pong};
 use crate::raft::Consensus;
 use crate::store::Store;
 use crate::store::pause::PausedFile;
@@ -60,6 +62,15 @@ async fn request(consensus: &Consensus, node: NodeId, msg: PeerMsg) -> io::Resul
     let link = consensus.peers.entries(node)?;
     let answer = link.call(msg, REPLY_TIMEOUT).await;
     answer.map_err(|e| io::Error::new(e.kind(), format!("node {node}: {e}")))
+}
+
+/// The present status of `node`.
+async fn ping(consensus: &Consensus, node: NodeId) -> Option<Pong> {
+    let link = consensus.peers.control(node).ok()?;
+    match link.call(PeerMsg::Ping, RETRY).await {
+        Ok(PeerMsg::Pong(pong)) => Some(pong),
+        _ => None,
+    }
 }
 
 /// The index of the last entry that is applied.  Apply records a state digest after each

@@ -41,7 +41,7 @@
 
 use super::divergence::wait_diverged;
 use super::resync_data::{BATCH_BYTES, DataTransfer, Progress};
-use super::{POLL, RETRY, no_source, request, source::unpack};
+use super::{POLL, RETRY, nearest, no_source, request, source::unpack};
 use crate::cluster::{membership::can_spare, rejoin::rejoin};
 use crate::env::clock::{sleep, timeout};
 use crate::env::file::is_full;
@@ -204,13 +204,14 @@ fn is_disk_full(consensus: &Consensus, e: &io::Error) -> bool {
 }
 
 /// Copies a peer's metadata, in parts, into a new database, and verifies its
-/// digest.  The first `attempt` asks the leader, which retains the log; later ones rotate.
+/// digest.  The first `attempt` asks a near peer: the leader if possible, which then retains the log
+/// without waiting for its next ping.  Later ones rotate.
 async fn transfer_metadata(consensus: &Consensus, attempt: usize) -> io::Result<Meta> {
-    let mut sources = consensus.peers.sources();
+    let mut sources = nearest::sources(&consensus.peers);
     let leader = consensus.metrics().current_leader;
-    sources.sort_by_key(|node| Some(*node) != leader);
+    sources.sort_by_key(|source| (source.is_distant, Some(source.node) != leader));
     let node = sources.get(attempt % sources.len().max(1));
-    let node = *node.ok_or_else(no_source)?;
+    let node = node.ok_or_else(no_source)?.node;
     let new = block_in_place(|| consensus.store.new_meta()).map_err(io::Error::other)?;
     let mut snapshot = None;
     let mut from = Vec::new();

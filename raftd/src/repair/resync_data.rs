@@ -20,10 +20,11 @@
 //! would count as the space of other programs (space/pressure.rs).
 
 mod fetch;
+mod throttle;
 
-use self::fetch::fetch_blocks;
+use self::fetch::Fetcher;
+use self::throttle::Throttle;
 use super::source::{self, EXTENTS_MAX, FETCH_BYTES_MAX};
-use crate::env::clock::{Instant, sleep};
 use crate::env::task::block_in_place;
 use crate::env::tuning::Tunable;
 use crate::fs::extent::{self, Bitmap, EXTENT_BLOCKS, EXTENT_BYTES, SearchResult};
@@ -50,7 +51,6 @@ use futures_util::stream::FuturesOrdered;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
 use std::{fmt, io};
 
 /// Bytes of metadata that are committed to the new database at a time.
@@ -64,12 +64,6 @@ const INODES: usize = 256;
 const SYNC_BYTES: u64 = 256 << 20;
 const SYNC_BYTES_BUSY: u64 = 16 << 20;
 const SYNC_FILES: u64 = 4096;
-/// The cluster is busy if it logs more than `IDLE_ENTRIES` in `LOAD_INTERVAL`.
-const LOAD_INTERVAL: Duration = Duration::from_secs(2);
-const IDLE_ENTRIES: u64 = 20;
-/// While the cluster is busy, the transfer pauses this long per millisecond of its work.  With all
-/// nodes on two processors and one disk, writers then keep 5/6 of their rate.
-const PAUSE: Duration = Duration::from_millis(9);
 
 /// The progress of a resync, for dfsctl.
 #[derive(Default)]
@@ -195,10 +189,7 @@ pub(super) struct DataTransfer<'a> {
     synced: Unregistered,
     /// Files to unlink.  A checkpoint would put that off until sync(2) returns, or for good.
     dead: Vec<InodeNo>,
-    requests: usize,
-    /// The peers' last log index at the previous check for load, and the time of that check.
-    last_sample: (u64, Instant),
-    is_busy: bool,
+    throttle: Throttle,
     /// Whether the reply that is being stored comes from a peer that was replaying its log.
     is_source_replaying: bool,
 }
@@ -231,15 +222,13 @@ impl<'a> DataTransfer<'a> {
             unsynced_files: 0,
             synced: Unregistered::default(),
             dead: Vec::new(),
-            requests: 0,
-            last_sample: (0, Instant::now()),
-            is_busy: true,
+            throttle: Throttle::new(),
             is_source_replaying: false,
         })
     }
 
-    /// Fetches and syncs the extents that differ from those of `new`, pausing while the cluster is
-    /// busy.  The peers send current data, so this returns the last log entry whose writes they may
+    /// Fetches and syncs the extents that differ from those of `new`, pausing while that slows
+    /// commits.  The peers send current data, so this returns the last log entry whose writes they may
     /// include; this node must not serve reads before it has applied that entry.
     pub async fn run(mut self) -> io::Result<u64> {
         if !self.store.is_resyncing() {
@@ -263,6 +252,7 @@ impl<'a> DataTransfer<'a> {
         }
         let next_copy = InodeNo(COPY_BIT | totals.snapshots.copies);
         block_in_place(|| self.free_space(next_copy))?;
+        let fetcher = Fetcher::new(self.consensus).await;
         let mut in_flight = FuturesOrdered::new();
         loop {
             while in_flight.len() < IN_FLIGHT {
@@ -274,19 +264,15 @@ impl<'a> DataTransfer<'a> {
                     after: self.meta_index,
                     extents: requested.iter().map(|r| r.extent.clone()).collect(),
                 };
-                self.requests += 1;
-                let reply = fetch_blocks(self.consensus, self.requests, fetch);
+                let reply = fetcher.clone().fetch(self.consensus, fetch);
                 in_flight.push_back(async move { (requested, reply.await) });
             }
             let Some((requested, (blocks, is_replaying))) = in_flight.next().await else {
                 break;
             };
             self.is_source_replaying = is_replaying;
-            let started = Instant::now();
             block_in_place(|| self.store_blocks(&requested, &blocks))?;
-            if self.update_busy() {
-                sleep(PAUSE * started.elapsed().as_millis() as u32).await;
-            }
+            self.throttle.pause_if_due(self.consensus).await;
             if self.consensus.peers.compaction_index() > self.meta_index {
                 let cause = "the log after the peer's metadata was compacted: starting over";
                 return Err(io::Error::other(cause));
@@ -302,17 +288,6 @@ impl<'a> DataTransfer<'a> {
         })?;
         // A kept file may have writes from after this node's checkpoint, whose log may be lost.
         Ok(self.upto.max(self.consensus.peers.max_applied()))
-    }
-
-    /// Whether the cluster is writing, so that the transfer must leave disks and links to it.
-    fn update_busy(&mut self) -> bool {
-        let (before, since) = self.last_sample;
-        if since.elapsed() > LOAD_INTERVAL {
-            let last = self.consensus.peers.max_last_index();
-            self.is_busy = last > before + IDLE_ENTRIES;
-            self.last_sample = (last, Instant::now());
-        }
-        self.is_busy
     }
 
     /// Makes room: removes or shortens backing files, in all 256 directories, to match `new`.
@@ -571,7 +546,7 @@ impl<'a> DataTransfer<'a> {
         if !bytes.is_empty() {
             return Err(invalid("reply is too long"));
         }
-        let limit = if self.is_busy {
+        let limit = if self.throttle.is_cluster_busy {
             SYNC_BYTES_BUSY
         } else {
             SYNC_BYTES
