@@ -25,7 +25,7 @@ import re
 
 from disks import db
 from files import does
-from nodes import CLUSTER, MOUNTS, A, check, eventually, get, put, same
+from nodes import CLUSTER, A, check, eventually, get, put, same
 from restarts import ctl, make_leader
 
 REMOTE = 3
@@ -48,7 +48,7 @@ def remote_share(action, *args):
 def join(node):
     does(node, "join", "-l", does(1, "token").decode().strip())
     ctl("wait", node)
-    same(get(f"{MOUNTS[node - 1]}/data") == DATA, True)
+    same(get(f"{CLUSTER}/n{node}/mnt/data") == DATA, True)
 
 
 def backing(node):
