@@ -153,7 +153,7 @@ for status, message, script in [
     eventually(lambda: used(1) == before[1], message)
 for words in (["put"], ["get"], ["rm"], ["ls"]):
     for message, path in [("must begin with /", "3"), ("must not contain . or ..", "/ssl/../f"),
-                          ("control character", "/a\nb"), ("not valid UTF-8", b"/\xff"),
+                          ("/a\\x0ab/f: not found", "/a\nb/f"), ("/\\xff/f: not found", b"/\xff/f"),
                           ("longer than 255", "/" + "n" * 256), ("longer than 4096", "/n" * 3000),
                           ("not found", "/none/f"), ("not a directory", "/ssl/key/f"),
                           ("not a directory", "/ssl/link/f")]:

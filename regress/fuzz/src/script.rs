@@ -33,6 +33,7 @@ pub const TARGET: Target = Target {
 #[path = "../parsers/files"]
 mod files {
     pub mod plan;
+    pub mod quote;
     pub mod report;
     pub mod script;
 }
@@ -67,7 +68,7 @@ fn path(path: &UserPath) -> String {
             .iter()
             .all(|name| name.len() <= common::fs::NAME_MAX)
     );
-    quote(path.as_str())
+    quote(&path.to_string())
 }
 
 fn options(access: &Access) -> String {

@@ -16,11 +16,13 @@
 //! operations.  common/src/ctl/audit.rs has the protocol.  A failure here never stops a command.
 
 use crate::client::{self, Connection, Reply};
+use crate::files::quote::for_shell;
 use crate::files::report::{Failure, Outcome};
 use common::ctl::audit::{AuditReq, Audited, LOGIN_MAX, TEXT_MAX, shorten};
 use common::ctl::{CtlReq, CtlResult};
 use common::getopt::shell_word;
 use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -56,7 +58,12 @@ impl Entry {
     /// Has raftd log that `command` begins with the arguments `words`.  Returns None if raftd will
     /// not log the result.  The command reports an absent raftd itself.
     pub fn begin(socket: &Path, command: Audited, words: &[OsString]) -> Option<Entry> {
-        let words = words.iter().map(|word| shell_word(&word.to_string_lossy()));
+        // raftd escapes control characters, but takes only UTF-8.
+        let quote = |word: &OsString| match word.to_str() {
+            Some(text) => shell_word(text),
+            None => for_shell(word.as_bytes()),
+        };
+        let words = words.iter().map(quote);
         let arguments = shorten(&Vec::from_iter(words).join(" "), TEXT_MAX);
         let mut connection = client::connect(socket).ok()?;
         claim_login(&mut connection);

@@ -47,6 +47,7 @@ use super::tree::{Node, Tree};
 use crate::client::restrict;
 use crate::files::escape;
 use crate::files::plan::UserPath;
+use crate::files::quote::for_shell;
 use crate::files::report::{Failure, Outcome};
 use crate::files::session::Session;
 use common::ctl::snapshot::Utc;
@@ -331,15 +332,15 @@ impl Job {
     ) -> String {
         let top = prefix(&self.to, place.depth + 1);
         // The path in the tree would be misread if it happened to begin with a mount point.
-        let as_typed = typed.as_path().ancestors().filter_map(|path| path.to_str());
-        let mut as_typed = as_typed.filter_map(|path| UserPath::parse(path).ok());
+        let as_typed = typed.as_path().ancestors();
+        let mut as_typed = as_typed.filter_map(|path| UserPath::from_os(path.as_os_str()).ok());
+        let as_typed = as_typed.find(|path| session.tree_path(path) == top);
+        let mut path = as_typed.as_ref().map_or(&top.0[..], UserPath::as_bytes);
         let is_link = place.found.as_ref().is_some_and(|it| it.attr.is_symlink());
-        let path = match as_typed.find(|path| session.tree_path(path) == top) {
-            Some(path) if is_link => path.as_str().trim_end_matches('/').into(),
-            Some(path) => path.as_str().into(),
-            None => String::from_utf8_lossy(&top.0).into_owned(),
-        };
-        undo_command(before, &path, place.found.is_some())
+        while is_link && let Some(shorter) = path.strip_suffix(b"/") {
+            path = shorter;
+        }
+        undo_command(before, path, place.found.is_some())
     }
 
     /// Prints the names that differ, in the format of snapshot diff.
@@ -387,13 +388,10 @@ pub fn take_undo_snapshot(session: &mut Session, command: &str) -> Outcome<Tree>
 }
 
 /// The command that returns `path` to its state in `before`, for sh(1).
-pub fn undo_command(before: &Tree, path: &str, existed: bool) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@,".contains(c);
-    let path = if path.chars().all(is_plain) {
-        path.into()
-    } else {
-        format!("'{}'", path.replace('\'', r"'\''"))
-    };
+pub fn undo_command(before: &Tree, path: &[u8], existed: bool) -> String {
+    // The slash keeps the shell from dropping a final newline.
+    let end: &[u8] = if path.ends_with(b"\n") { b"/" } else { b"" };
+    let path = for_shell(&[path, end].concat());
     let option = if existed { "" } else { "-d " };
     format!("dfsctl snapshot restore {option}{} {path}", before.name)
 }

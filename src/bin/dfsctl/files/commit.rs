@@ -66,10 +66,10 @@ fn translate(session: &mut Session, plan: &Plan) -> Outcome<Transaction> {
     for item in &plan.steps {
         let path = session.locate(&item.path)?;
         let step = match &item.what {
-            Action::Put(..) if item.path.as_str().ends_with('/') => {
+            Action::Put(..) if item.path.has_slash() => {
                 return Err(Failure::error("the path of a file must not end with /").at(item));
             }
-            Action::Rename { to, .. } if to.as_str().ends_with('/') => {
+            Action::Rename { to, .. } if to.has_slash() => {
                 return Err(Failure::error("the new path must not end with /").at(item));
             }
             Action::Put(_, access) => Step::Put {

@@ -15,13 +15,13 @@
 //! dfsctl ls: lists a directory, or the whole tree below it, sorted by name.
 
 use super::plan::UserPath;
+use super::quote::escape;
 use super::report::{Failure, Outcome};
 use super::session::Session;
 use crate::json::object;
 use common::fs::{Attr, Cookie, FsError, InodeNo, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG};
 use common::msg::{FsOp, FsRep};
 use common::sys::file::Stdout;
-use common::text::is_unprintable;
 use common::transaction::Version;
 use std::io::{self, BufWriter, Write};
 
@@ -44,7 +44,7 @@ pub fn ls(session: &mut Session, path: &UserPath, format: Format, recurses: bool
     let top = session.locate(path).and_then(|top| session.stat(&top));
     let top = top.map_err(|failure| failure.at(path))?;
     let prefix = |dir: &str| format!("{}/", dir.trim_end_matches('/'));
-    let name = escape(path.as_str().as_bytes());
+    let name = escape(path.as_bytes());
     // The entries that are still to be printed, the next one last.
     let mut stack = match (top.is_dir(), recurses) {
         (false, _) => vec![(name, top)],
@@ -163,21 +163,4 @@ fn line(session: &mut Session, format: Format, name: &str, attr: &Attr) -> Outco
         o.string("version", &version);
         target.iter().for_each(|target| o.string("target", target));
     }))
-}
-
-/// Writes a backslash as `\\`, and each byte of a control character or of invalid UTF-8 as `\xNN`.
-pub fn escape(name: &[u8]) -> String {
-    let hex = |bytes: &[u8]| String::from_iter(bytes.iter().map(|byte| format!("\\x{byte:02x}")));
-    let mut out = String::new();
-    for chunk in name.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            match c {
-                '\\' => out += "\\\\",
-                c if is_unprintable(c) => out += &hex(c.to_string().as_bytes()),
-                c => out.push(c),
-            }
-        }
-        out += &hex(chunk.invalid());
-    }
-    out
 }

@@ -20,6 +20,7 @@
 //! | `commit`           | uploading files and committing a transaction        |
 //! | `script`           | the language of txn                                 |
 //! | `plan`             | a transaction as the user has given it, and its values |
+//! | `quote`            | file names as text, for messages and for a shell    |
 //! | `reader`           | reading file data, several requests at a time       |
 //! | `session`          | requests to raftd, and their time limit             |
 //! | `report`           | failures with their exit status; the progress line  |
@@ -28,12 +29,13 @@ mod commit;
 mod get;
 mod ls;
 pub mod plan;
+pub mod quote;
 pub mod reader;
 pub mod report;
 mod script;
 pub mod session;
 
-pub use ls::escape;
+pub use quote::escape;
 
 use crate::client::restrict;
 use common::getopt::Args;

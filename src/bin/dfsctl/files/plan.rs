@@ -14,16 +14,17 @@
 
 //! A transaction as the user has given it, and the parsing of its values.
 
+use super::quote::{escape, printable};
 use super::report::{Failure, Outcome};
 use common::fs::NAME_MAX;
 use common::sys::privilege;
-use common::text::is_unprintable;
 use common::transaction::{Access, Expect, Version};
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fmt;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsFd;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// The longest path, in bytes.
@@ -58,9 +59,9 @@ pub enum Source {
     File(PathBuf),
 }
 
-/// An absolute path of printable UTF-8, without `.` and `..`.  It may lead through a mount point.
+/// An absolute path without `.` and `..`.  It may lead through a mount point.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UserPath(String);
+pub struct UserPath(OsString);
 
 impl Plan {
     /// One step, with an optional condition on the same path.
@@ -127,44 +128,54 @@ impl fmt::Display for Source {
 }
 
 impl UserPath {
+    /// A path from the command line, whose names can be any that a mount accepts.
     pub fn from_os(word: &OsStr) -> Outcome<UserPath> {
-        let invalid = || Failure::error("path is not valid UTF-8").at(word.display());
-        UserPath::parse(word.to_str().ok_or_else(invalid)?)
-    }
-
-    pub fn parse(text: &str) -> Outcome<UserPath> {
-        if text.len() > PATH_MAX {
+        let bytes = word.as_bytes();
+        if bytes.len() > PATH_MAX {
             return Err(Failure::error(format!(
                 "path is longer than {PATH_MAX} bytes"
             )));
         }
-        let has_name = |test: fn(&str) -> bool| text.split('/').any(test);
-        let problem = match text {
-            _ if text.chars().any(is_unprintable) => "path contains a control character",
-            _ if !text.starts_with('/') => "path must begin with /",
-            _ if has_name(|name| name == "." || name == "..") => "path must not contain . or ..",
+        let path = UserPath(word.into());
+        let has_name = |test: fn(&[u8]) -> bool| bytes.split(|byte| *byte == b'/').any(test);
+        let problem = match bytes {
+            _ if !bytes.starts_with(b"/") => "path must begin with /",
+            _ if has_name(|name| matches!(name, b"." | b"..")) => "path must not contain . or ..",
             _ if has_name(|name| name.len() > NAME_MAX) => "name is longer than 255 bytes",
-            _ => return Ok(UserPath(text.into())),
+            _ => return Ok(path),
         };
-        Err(Failure::error(problem).at(format_args!("\"{text}\"")))
+        Err(Failure::error(problem).at(format_args!("\"{path}\"")))
+    }
+
+    /// A path from a script.  It must be printable, so that an editor shows what the script does.
+    pub fn parse(text: &str) -> Outcome<UserPath> {
+        let path = UserPath::from_os(text.as_ref())?;
+        if printable(path.as_bytes()).is_some() {
+            return Ok(path);
+        }
+        Err(Failure::error("path contains a control character").at(format_args!("\"{path}\"")))
     }
 
     pub fn has_slash(&self) -> bool {
-        self.0.ends_with('/')
+        self.as_bytes().ends_with(b"/")
     }
 
     pub fn as_path(&self) -> &Path {
         Path::new(&self.0)
     }
 
-    pub fn as_str(&self) -> &str {
-        &self.0
+    pub fn as_bytes(&self) -> &[u8] {
+        self.0.as_bytes()
     }
 }
 
+/// The path as it was typed if that is printable, and otherwise as dfsctl ls shows it.
 impl fmt::Display for UserPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        match printable(self.as_bytes()) {
+            Some(text) => f.write_str(text),
+            None => f.write_str(&escape(self.as_bytes())),
+        }
     }
 }
 

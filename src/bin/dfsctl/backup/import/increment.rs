@@ -114,7 +114,7 @@ pub fn import(
         Failure::Unknown(format!(
             "{}: applied in part: undo it with: {}",
             text(failure),
-            undo_command(&snapshot, path.as_str(), true)
+            undo_command(&snapshot, path.as_bytes(), true)
         ))
     })?;
     if set_hold(session, BackupOp::EndRestore { to: full }).is_err() {
