@@ -26,7 +26,7 @@ _dfsctl_row() {
 	dfsctl-export) options='f:i:kS' operands=(Path) ;;
 	dfsctl-get) options='v' operands=(Path) ;;
 	dfsctl-health) options='pt:' operands=() ;;
-	dfsctl-import) options='finIy' operands=(Path) ;;
+	dfsctl-import) options='fimnIy' operands=(Path) ;;
 	dfsctl-ls) options='lR' operands=(Path) ;;
 	dfsctl-mirror) options='f:' operands=(Path Directory) ;;
 	dfsctl-put) options='c:m:o:vx' operands=(Path File) ;;

@@ -113,6 +113,7 @@ _dfsctl_command() {
 		'-t+[wait this long for raftd instead of 4.5 seconds]:seconds: ') ;;
 	dfsctl-import) specs=('-f[accept a missing end marker, or an increment of another cluster]'
 		'-i[apply an increment to the existing directory path]'
+		'-m[map owners by name instead of keeping their IDs]'
 		'-n[only verify the archive; this needs no path and no dfsd]'
 		'-I[ask before destroying anything]'
 		'-y[do not ask, even with -I]'

@@ -183,12 +183,13 @@ Exit status: 0 ok, 1 warning, 2 critical, 3 unknown.
   -t seconds   wait this long for raftd instead of 4.5 seconds"),
     row("help [command]", "", &[], Help, "show this list, or a command's usage", "
 List the commands, or describe one.  So does -h or --help after a command."),
-    row("import [-fin] [path]", "finIy", &[Path], Backup(import::main, Some(Audited::Import)),
+    row("import [-fimn] [path]", "fimnIy", &[Path], Backup(import::main, Some(Audited::Import)),
         "read a pax archive from stdin", "
 Create the directory path from the archive on standard input,
 which may be compressed with gzip, zstd, xz or bzip2.
   -f           accept a missing end marker, or an increment of another cluster
   -i           apply an increment to the existing directory path
+  -m           map owners by name instead of keeping their IDs
   -n           only verify the archive; this needs no path and no dfsd"),
     row("ls [-lR] [path]", "lR", &[Path], Files(files::ls, None),
         "list files (-l: with versions)", "

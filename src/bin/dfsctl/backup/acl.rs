@@ -29,6 +29,35 @@ const TAGS: [(u16, &str, bool); 6] = [
 ];
 const PERMISSIONS: [(char, u16); 3] = [('r', 4), ('w', 2), ('x', 1)];
 
+/// An entry as the text has it.
+pub struct TextEntry<'a> {
+    tag: u16,
+    perm: u16,
+    /// The user or group; empty in the entries for the owner, its group, the mask and others.
+    pub name: &'a str,
+    /// None if the text has only the name, as that of GNU tar.
+    id: Option<u32>,
+}
+
+impl TextEntry<'_> {
+    /// Whether this can be the text of `entry`.
+    pub fn describes(&self, entry: &AclEntry) -> bool {
+        (self.tag, self.perm) == (entry.tag, entry.perm) && self.id.is_none_or(|id| id == entry.id)
+    }
+
+    /// Looks the name up on this machine, unless the text has an ID.
+    fn resolve(&self) -> Option<AclEntry> {
+        let TextEntry { tag, perm, .. } = *self;
+        let id = match (tag, self.id) {
+            (USER | GROUP, Some(id)) => id,
+            (USER, None) => privilege::user(self.name).ok()??.uid,
+            (GROUP, None) => privilege::group(self.name).ok()??,
+            _ => UNDEFINED_ID,
+        };
+        Some(AclEntry { tag, perm, id })
+    }
+}
+
 /// Such as `user::rw-,user:1000:r--,group::r--,mask::r--,other::---`.  None if malformed.
 pub fn to_text(bytes: &[u8]) -> Option<String> {
     let text = |AclEntry { tag, perm, id }: AclEntry| {
@@ -47,15 +76,9 @@ pub fn to_text(bytes: &[u8]) -> Option<String> {
 /// too long, or names an unknown user or group.  The entries need not form a valid ACL.
 pub fn from_text(text: &[u8]) -> Option<Vec<u8>> {
     let text = String::from_utf8_lossy(text);
-    let lines = text.lines().filter_map(|line| line.split('#').next());
-    let entries = lines.flat_map(|line| line.split(',')).map(str::trim);
-    let entries = entries.filter(|entry| !entry.is_empty());
-    entries
-        .clone()
-        .nth(ACL_SIZE_MAX / 8)
-        .is_none()
-        .then_some(())?;
-    let mut entries: Vec<AclEntry> = entries.map(parse_entry).collect::<Option<_>>()?;
+    let entries = parse(&text)?;
+    let entries = entries.iter().map(TextEntry::resolve);
+    let mut entries: Vec<AclEntry> = entries.collect::<Option<_>>()?;
     let has = |tags: &[u16]| entries.iter().any(|entry| tags.contains(&entry.tag));
     // bsdtar may leave out the mask.  This is the one that setfacl(1) would add.
     if has(&[USER, GROUP]) && !has(&[MASK]) {
@@ -70,6 +93,14 @@ pub fn from_text(text: &[u8]) -> Option<Vec<u8>> {
     }
     entries.sort_by_key(|entry| entry.tag);
     Some(acl::encode(&entries))
+}
+
+/// The entries of `text` that name a user or group, in their order in the extended attribute.
+pub fn named_entries(text: &str) -> Option<Vec<TextEntry<'_>>> {
+    let mut entries = parse(text)?;
+    entries.retain(|entry| !entry.name.is_empty());
+    entries.sort_by_key(|entry| entry.tag);
+    Some(entries)
 }
 
 /// Whether raftd accepts the ACL.
@@ -91,8 +122,19 @@ fn are_valid(entries: &[AclEntry]) -> bool {
     has_valid_tags && tags().is_sorted() && entries.iter().all(is_right)
 }
 
+/// Splits the text of an ACL into its entries.  None if it is malformed or too long.
+fn parse(text: &str) -> Option<Vec<TextEntry<'_>>> {
+    let lines = text.lines().filter_map(|line| line.split('#').next());
+    let entries = lines.flat_map(|line| line.split(',')).map(str::trim);
+    let entries = entries.filter(|entry| !entry.is_empty());
+    if entries.clone().nth(ACL_SIZE_MAX / 8).is_some() {
+        return None;
+    }
+    entries.map(parse_entry).collect()
+}
+
 /// Parses `word:name:permissions`, which `:id` may follow.
-fn parse_entry(entry: &str) -> Option<AclEntry> {
+fn parse_entry(entry: &str) -> Option<TextEntry<'_>> {
     let (word, name, letters, number) = match entry.splitn(5, ':').collect::<Vec<_>>()[..] {
         [word, letters] => (word, "", letters, ""),
         [word, name, letters] => (word, name, letters, name),
@@ -107,13 +149,13 @@ fn parse_entry(entry: &str) -> Option<AclEntry> {
     for letter in letters.chars().filter(|letter| *letter != '-') {
         perm |= PERMISSIONS.iter().find(|known| known.0 == letter)?.1;
     }
-    let id = match (tag, number.parse()) {
-        (USER | GROUP, Ok(id)) => id,
-        (USER, _) => privilege::user(name).ok()??.uid,
-        (GROUP, _) => privilege::group(name).ok()??,
-        _ => UNDEFINED_ID,
-    };
-    Some(AclEntry { tag, perm, id })
+    let id = number.parse().ok();
+    Some(TextEntry {
+        tag,
+        perm,
+        name,
+        id,
+    })
 }
 
 #[cfg(test)]

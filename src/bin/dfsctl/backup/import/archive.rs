@@ -16,12 +16,14 @@
 
 use super::input::{Input, refused};
 use super::member::Member;
+use super::owners::Owners;
 use super::path::{label, names};
 use super::tar::Tar;
 use crate::backup::format::{
     BEGIN, BEGIN_MAX, Base, Begin, END, End, PATH_MAX, REMOVED, own_directory,
 };
 use crate::files::report::Outcome;
+use common::log_warnx;
 
 pub struct Archive<'a> {
     tar: Tar<'a>,
@@ -41,9 +43,9 @@ pub struct Archive<'a> {
 impl<'a> Archive<'a> {
     /// Reads the first member, which shows whether dfsctl export has written the archive.
     /// `is_forced` accepts an archive without an end marker.
-    pub fn open(input: Input<'a>, is_forced: bool) -> Outcome<Archive<'a>> {
+    pub fn open(input: Input<'a>, is_forced: bool, owners: Owners) -> Outcome<Archive<'a>> {
         let mut archive = Archive {
-            tar: Tar::new(input, is_forced)?,
+            tar: Tar::new(input, is_forced, owners)?,
             begin: None,
             own: None,
             pending: None,
@@ -89,6 +91,17 @@ impl<'a> Archive<'a> {
         let lost = format!("the export had met damage (losses: {})", self.lost);
         let all = self.tar.omissions.sentences();
         all.chain((self.lost > 0).then_some(lost)).collect()
+    }
+
+    /// Erases the progress line, and prints the warnings that do not change the exit status.  Call
+    /// it once `next` has returned None.
+    pub fn finish(self) {
+        let warnings = self.tar.omissions.warnings();
+        let warnings = Vec::from_iter(warnings.chain(self.tar.owners.warning()));
+        drop(self);
+        for warning in warnings {
+            log_warnx!("dfsctl: warning: {warning}");
+        }
     }
 
     /// Calls `remove` with each path that an increment removes.  Call it before `next`.

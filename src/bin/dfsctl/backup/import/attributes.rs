@@ -26,6 +26,8 @@
 //! Whatever raftd would refuse is found here, so that import -n finds it too.
 
 use super::header::{Header, number};
+use super::omissions::{FOREIGN_XATTRS, MACOS_FLAGS, MACOS_XATTRS};
+use super::owners::{Class, Owners};
 use super::pax::Records;
 use crate::backup::acl;
 use crate::backup::format::{parse_time, record_acl, record_xattr};
@@ -46,26 +48,30 @@ pub fn metadata(
     header: &Header,
     records: &Records,
     kind: &Kind,
+    owners: &mut Owners,
     omit: &mut dyn FnMut(&'static str),
 ) -> Outcome<Metadata> {
     let fields = header.fields();
     let mode = number(&fields.mode).ok_or_else(|| Failure::error("invalid mode"))?;
     let mut mode = (mode & 0o7777) as u32;
-    let mut id = |key, field: &[u8], set_id: u32| {
+    let mut id = |class, name: &[u8], key, field: &[u8], set_id: u32| {
         let id = match records.get(key) {
             Some(text) => str::from_utf8(text).ok().and_then(|text| text.parse().ok()),
             None => number(field),
         };
+        let id = owners.id(class, name, id.and_then(|id| u32::try_from(id).ok()));
         // The largest number means "no change" to chown(2), and Linux cannot show it.
-        let id = id.and_then(|id| u32::try_from(id).ok());
         id.filter(|id| *id != u32::MAX).unwrap_or_else(|| {
             omit("owners or groups that are out of range became 65534");
             mode &= !set_id;
             NOBODY
         })
     };
-    let uid = id("uid", &fields.uid, S_ISUID);
-    let gid = id("gid", &fields.gid, S_ISGID);
+    let (user, group) = header.owner_names();
+    let user = records.get("uname").unwrap_or(user);
+    let group = records.get("gname").unwrap_or(group);
+    let uid = id(Class::User, user, "uid", &fields.uid, S_ISUID);
+    let gid = id(Class::Group, group, "gid", &fields.gid, S_ISGID);
 
     let in_header = number(&fields.mtime).map(|sec| Time { sec, nsec: 0 });
     let mtime = records.get("mtime").map_or(in_header, parse_time);
@@ -82,6 +88,17 @@ pub fn metadata(
         has_lost_acl |= fault.is_some() && name == ACL_ACCESS;
         fault.map(&mut *omit).is_none()
     });
+    for (name, value) in &mut xattrs {
+        let texts = records
+            .iter()
+            .filter(|(key, _)| record_acl(key) == Some(name));
+        if texts
+            .last()
+            .is_some_and(|(_, text)| !text.is_empty() && !owners.map_acl(value, text))
+        {
+            omit("ACLs whose text and attribute differ were not mapped by name");
+        }
+    }
     // Without the ACL, the mode could admit users whom it has excluded.
     if has_lost_acl {
         mode &= !0o077;
@@ -117,6 +134,9 @@ fn xattrs(records: &Records, omit: &mut dyn FnMut(&'static str)) -> Outcome<Xatt
             (b"RHT.security.selinux", _) => {
                 fallbacks.insert(b"security.selinux".into(), value.into());
             }
+            (b"SCHILY.fflags", _) if value.split(|byte| *byte == b',').all(is_macos_flag) => {
+                omit(MACOS_FLAGS);
+            }
             (b"SCHILY.fflags", _) => omit("file flags were left out"),
             _ if key.starts_with(b"SCHILY.acl.") && key != b"SCHILY.acl.type" => omit(FOREIGN_ACL),
             _ => {}
@@ -127,13 +147,19 @@ fn xattrs(records: &Records, omit: &mut dyn FnMut(&'static str)) -> Outcome<Xatt
     Ok(fallbacks)
 }
 
+/// Whether macOS sets this file flag by itself, and the flag protects nothing.
+fn is_macos_flag(flag: &[u8]) -> bool {
+    matches!(flag, b"hidden" | b"compressed" | b"tracked")
+}
+
 pub const FOREIGN_ACL: &str = "NFSv4 or Solaris ACLs were left out";
 
 /// Why a file of this kind cannot have the attribute.
 fn xattr_fault(name: &[u8], value: &[u8], kind: &Kind) -> Option<&'static str> {
     const WRONG_TYPE: &str = "extended attributes that the file type cannot have were left out";
     match (namespace(name), kind) {
-        (Err(_), _) => Some("extended attributes with unsupported names were left out"),
+        (Err(_), _) if name.starts_with(b"com.apple.") => Some(MACOS_XATTRS),
+        (Err(_), _) => Some(FOREIGN_XATTRS),
         (Ok(Namespace::User), Kind::Symlink(_) | Kind::Special { .. }) => Some(WRONG_TYPE),
         (Ok(Namespace::AclAccess), Kind::Symlink(_)) => Some(WRONG_TYPE),
         (Ok(Namespace::AclDefault), _) if *kind != Kind::Dir => Some(WRONG_TYPE),

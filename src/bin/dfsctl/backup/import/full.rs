@@ -54,9 +54,11 @@ pub fn import(
     let built = build(writer, &staging, &mut archive, name);
     let begin = archive.begin.take().unwrap_or_default();
     let mut omissions = archive.omissions();
-    // This erases the progress line.
-    drop(archive);
-    if built.is_err() {
+    if built.is_ok() {
+        archive.finish();
+    } else {
+        // This erases the progress line.
+        drop(archive);
         writer.abandon();
     }
     writer.set_label(path);

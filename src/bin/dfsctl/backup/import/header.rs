@@ -51,6 +51,16 @@ impl Header {
         flag
     }
 
+    /// The names of the user and the group.  The oldest format has none.
+    pub fn owner_names(&self) -> (&[u8], &[u8]) {
+        let fields = self.fields();
+        if fields.magic.starts_with(b"ustar") {
+            (string(&fields.uname), string(&fields.gname))
+        } else {
+            (&[], &[])
+        }
+    }
+
     /// The member's path.  In the ustar format, its first part may be in the prefix field.
     pub fn path(&self) -> Vec<u8> {
         let fields = self.fields();

@@ -23,6 +23,7 @@ use super::compression::Decompressor;
 use super::extract::extract;
 use super::impact::Impact;
 use super::input::Input;
+use super::owners::Owners;
 use super::path::{label, names};
 use super::resolver::Resolver;
 use super::{origin, quota, text};
@@ -161,7 +162,7 @@ fn stage(
         Ok(len)
     };
     let input = Input::new(Box::new(copy), Progress::new(path, None));
-    let mut archive = Archive::open(input, is_forced)?;
+    let mut archive = Archive::open(input, is_forced, Owners::default())?;
     let (begin, base) = archive.base().map(|it| (it.0.clone(), it.1.clone()))?;
     if !is_forced {
         origin::check(session, top, &begin).map_err(|failure| failure.at(path))?;
@@ -219,7 +220,8 @@ fn apply(
         Ok(len as usize)
     };
     let progress = Progress::new(writer.label(), Some(staged.size));
-    let mut archive = Archive::open(Input::new(Box::new(read), progress), staged.is_forced)?;
+    let input = Input::new(Box::new(read), progress);
+    let mut archive = Archive::open(input, staged.is_forced, Owners::default())?;
     let mut paths = Resolver::new(writer, top.ino.into(), Some(top));
     archive.removals(|path| {
         paths.trim()?;

@@ -18,6 +18,7 @@ use super::attributes::metadata;
 use super::header::{BLOCK, Header, string, unsigned};
 use super::input::Input;
 use super::omissions::Omissions;
+use super::owners::Owners;
 use super::path::{label, names};
 use super::pax::{MULTI_VOLUME, Records};
 use super::sparse::Layout;
@@ -57,6 +58,7 @@ pub struct Reader<'r, 'a> {
     pub header: &'r Header,
     pub extensions: Extensions,
     pub omissions: &'r mut Omissions,
+    pub owners: &'r mut Owners,
 }
 
 impl Reader<'_, '_> {
@@ -90,7 +92,8 @@ impl Reader<'_, '_> {
             return Ok((content, Metadata::default(), layout));
         };
         let omit = &mut |what| self.omissions.add(what, path);
-        let metadata = metadata(self.header, &self.extensions.records, kind, omit)?;
+        let records = &self.extensions.records;
+        let metadata = metadata(self.header, records, kind, self.owners, omit)?;
         Ok((content, metadata, layout))
     }
 

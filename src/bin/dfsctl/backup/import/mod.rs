@@ -28,6 +28,7 @@
 //! | `tar`                | the sequence of headers, and the end                  |
 //! | `member`             | the name and type of one member                       |
 //! | `attributes`         | its metadata                                          |
+//! | `owners`             | its user and group, by ID or by name                  |
 //! | `sparse`             | the ranges of its data                                |
 //! | `header`, `pax`      | the fields of headers; the records of extended ones   |
 //! | `path`, `omissions`  | checking paths; what cannot be restored               |
@@ -49,6 +50,7 @@ mod input;
 mod member;
 mod omissions;
 mod origin;
+mod owners;
 mod path;
 mod pax;
 mod quota;
@@ -70,6 +72,7 @@ use common::sys::privilege::{become_user, is_root, user};
 use common::{log_warn, log_warnx};
 use compression::{Decompressor, Format};
 use input::Input;
+use owners::Owners;
 use std::fmt::Display;
 use std::io::{self, IsTerminal};
 
@@ -78,7 +81,10 @@ use std::io::{self, IsTerminal};
 pub fn main(args: Args, target: &Target) -> Outcome {
     let is_forced = args.has('f');
     let is_increment = args.has('i');
+    let owners = Owners::new(args.has('m'));
     let path = match args.operands.as_slice() {
+        // Only export writes increments, and it records no names.
+        _ if is_increment && args.has('m') => return Err(Failure::Usage),
         [] if args.has('n') => None,
         [path] => Some(UserPath::from_os(path)?),
         _ => return Err(Failure::Usage),
@@ -93,7 +99,7 @@ pub fn main(args: Args, target: &Target) -> Outcome {
     }
     let Some(path) = path.filter(|_| !args.has('n')) else {
         drop_privileges();
-        let archive = open_stdin("stdin", is_forced)?;
+        let archive = open_stdin("stdin", is_forced, owners)?;
         if is_increment {
             archive.base()?;
         }
@@ -113,7 +119,7 @@ pub fn main(args: Args, target: &Target) -> Outcome {
         }
         _ => {
             drop_privileges();
-            let archive = open_stdin(&path, is_forced)?;
+            let archive = open_stdin(&path, is_forced, owners)?;
             full::import(&mut session, &mut writer, &path, archive)?
         }
     };
@@ -122,13 +128,13 @@ pub fn main(args: Args, target: &Target) -> Outcome {
 
 /// Opens the archive on stdin, decompressing it if necessary.  The progress line begins with
 /// `label`.  `is_forced` accepts an archive without an end marker.
-fn open_stdin(label: impl Display, is_forced: bool) -> Outcome<Archive<'static>> {
+fn open_stdin(label: impl Display, is_forced: bool, owners: Owners) -> Outcome<Archive<'static>> {
     let mut stdin = Decompressor::open(Box::new(io::stdin()))?;
     let compression = stdin.format.map(Format::name);
     let read = move |buffer: &mut Vec<u8>| stdin.read(buffer);
     let mut input = Input::new(Box::new(read), Progress::new(label, None));
     input.compression = compression;
-    Archive::open(input, is_forced)
+    Archive::open(input, is_forced, owners)
 }
 
 /// Succeeds if there are no `omissions`, the sentences about what could not be restored.  Otherwise
@@ -145,7 +151,7 @@ fn report(success: impl Display, omissions: Vec<String>) -> Outcome {
 }
 
 /// Becomes the user nobody and enters the sandbox, before an untrusted archive is parsed.  The
-/// parser keeps only the open sockets, and the names of users and groups for ACLs.
+/// parser keeps only the open sockets, and the names of users and groups.
 fn drop_privileges() {
     let become_nobody = || user("nobody")?.map_or(Ok(()), become_user);
     // A container may have no other user to become.

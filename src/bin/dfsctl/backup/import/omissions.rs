@@ -13,9 +13,16 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! What an import cannot restore.  It goes on, and then exits with 2.
+//!
+//! The tar of macOS adds attributes to almost every archive, and they mean nothing on another
+//! system.  Leaving those out causes only a warning.
 
 use super::path::label;
 use std::collections::BTreeMap;
+
+pub const MACOS_FLAGS: &str = "file flags of macOS were left out";
+pub const MACOS_XATTRS: &str = "extended attributes of macOS were left out";
+pub const FOREIGN_XATTRS: &str = "extended attributes with unsupported names were left out";
 
 #[derive(Default)]
 pub struct Omissions {
@@ -31,11 +38,30 @@ impl Omissions {
         self.kinds.entry(what).or_insert_with(|| (0, label(path))).0 += 1;
     }
 
-    /// One sentence for each kind of omission, with its count and first path, and then the general
+    /// One sentence for each kind of omission that changes the exit status, and then the general
     /// ones.
     pub fn sentences(&self) -> impl Iterator<Item = String> + '_ {
+        self.describe(false).chain(self.general.clone())
+    }
+
+    /// One sentence for each kind of omission that does not change the exit status.
+    pub fn warnings(&self) -> impl Iterator<Item = String> + '_ {
+        self.describe(true)
+    }
+
+    /// The harmless kinds or the others, each with its count and first path.
+    fn describe(&self, is_harmless: bool) -> impl Iterator<Item = String> + '_ {
         let all = self.kinds.iter();
-        all.map(|(what, (count, first))| format!("{what} ({count}, first at {first})"))
-            .chain(self.general.clone())
+        all.filter(move |(what, _)| self.is_harmless(what) == is_harmless)
+            .map(|(what, (count, first))| format!("{what} ({count}, first at {first})"))
+    }
+
+    fn is_harmless(&self, what: &str) -> bool {
+        match what {
+            MACOS_FLAGS | MACOS_XATTRS => true,
+            // Applications on macOS name their attributes as they like, such as com.dropbox.attrs.
+            FOREIGN_XATTRS => self.kinds.contains_key(MACOS_XATTRS),
+            _ => false,
+        }
     }
 }

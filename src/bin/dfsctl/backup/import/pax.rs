@@ -65,8 +65,10 @@ impl Records {
     pub fn append_global(&mut self, global: &Records) -> Outcome {
         let is_property = |key: &[u8]| {
             let prefixes: [&[u8]; 3] = [b"SCHILY.xattr.", b"SCHILY.acl.", b"LIBARCHIVE.xattr."];
-            matches!(key, b"uid" | b"gid" | b"atime" | b"mtime")
-                || matches!(key, b"SCHILY.fflags" | b"RHT.security.selinux")
+            matches!(
+                key,
+                b"uid" | b"gid" | b"uname" | b"gname" | b"atime" | b"mtime"
+            ) || matches!(key, b"SCHILY.fflags" | b"RHT.security.selinux")
                 || prefixes.iter().any(|prefix| key.starts_with(prefix))
         };
         let mut merged = BTreeMap::new();

@@ -28,6 +28,7 @@ use super::header::{BLOCK, Header, string, unsigned};
 use super::input::{Input, PADDING_MAX, refused};
 use super::member::{Extensions, Member, Reader};
 use super::omissions::Omissions;
+use super::owners::Owners;
 use super::pax::Records;
 use crate::backup::format::PATH_MAX;
 use crate::backup::writer::is_zero;
@@ -51,6 +52,7 @@ pub struct Tar<'a> {
     /// An archive without an end marker is accepted, as an omission.
     pub is_forced: bool,
     pub omissions: Omissions,
+    pub owners: Owners,
     has_ended: bool,
     defaults: Records,
     /// The parts of the current member that are still to be read.
@@ -64,13 +66,14 @@ fn damaged(position: u64, text: impl std::fmt::Display) -> Failure {
 }
 
 impl<'a> Tar<'a> {
-    pub fn new(mut input: Input<'a>, is_forced: bool) -> Outcome<Tar<'a>> {
+    pub fn new(mut input: Input<'a>, is_forced: bool, owners: Owners) -> Outcome<Tar<'a>> {
         check_start(input.peek(BLOCK)?)?;
         Ok(Tar {
             input,
             has_strict_end: false,
             is_forced,
             omissions: Omissions::default(),
+            owners,
             has_ended: false,
             defaults: Records::default(),
             ranges: VecDeque::new(),
@@ -109,6 +112,7 @@ impl<'a> Tar<'a> {
                     header: &header,
                     extensions,
                     omissions: &mut self.omissions,
+                    owners: &mut self.owners,
                 };
                 let (member, layout) = reader.read()?;
                 if has_acl {

@@ -201,8 +201,7 @@ pub fn verify(mut archive: Archive<'_>) -> Outcome<Vec<String>> {
     lines.push(("members", members.to_string()));
     lines.push(("bytes", bytes.to_string()));
     let omissions = archive.omissions();
-    // This erases the progress line.
-    drop(archive);
+    archive.finish();
     let lines = lines
         .iter()
         .map(|(key, value)| format!("{key:<12}{value}\n"));
