@@ -31,6 +31,7 @@
 //! | `files`          | get, put, ls, rm and txn                      |
 //! | `backup`         | export, import, mirror, diff and restore      |
 //! | `join`, `lock`   | waiting for a join; running a locked command  |
+//! | `recover`        | the question before a recovery, with its loss |
 //! | `restart`        | restarting a dfsd of this or another release  |
 //! | `health`         | the monitoring plugin                         |
 //! | `top`            | the load by node, user, process and path      |
@@ -57,6 +58,7 @@ mod json;
 mod lock;
 mod output;
 mod parser;
+mod recover;
 mod resolve;
 mod restart;
 mod top;
@@ -85,18 +87,6 @@ use std::process::ExitCode;
 use watchdog::Watchdog;
 
 const USAGE: &str = "usage: dfsctl [-hIjNVy] [-D directory | -s socket] command [argument ...]";
-
-const RECOVER_WARNING: &str = "
-Use this only if a majority of the nodes is permanently lost.  This node becomes
-a one-node cluster and continues from the last log entry that it has:
-
-- Acknowledged changes that did not reach this node are lost.  There is no way
-  to tell whether there are any.
-- Entries in this node's log that were not committed become committed.
-- The other nodes can return only as new members.  If one is still running,
-  there are two clusters of this name until it reaches this node and stops.
-
-Type the name of the cluster to go on: ";
 
 fn main() -> ExitCode {
     common::proc::abort_on_panic();
@@ -273,13 +263,14 @@ fn confirm_recovery(socket: &Path, with_names: bool) -> CtlReq {
     let mut connection = client::connect(socket).unwrap_or_else(|e| fatal!(e, "connect: {name}"));
     let reply = client::request(&mut connection, &req, |_| ());
     drop(watchdog);
-    match reply {
-        Ok(Reply::Records(records)) => show(Report::Summary, &records, false, with_names),
+    let records = match reply {
+        Ok(Reply::Records(records)) => records,
         Ok(_) => fatalx!("{name}: closed by dfsd: see the log"),
         Err(e) => fatal!(e, "{name}"),
-    }
+    };
     drop(connection);
-    print(RECOVER_WARNING);
+    show(Report::Summary, &records, false, with_names);
+    print(&recover::question(&records));
     let mut line = Vec::new();
     let read = io::stdin().lock().read_until(b'\n', &mut line);
     read.unwrap_or_else(|e| fatal!(e, "stdin"));
