@@ -25,6 +25,14 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} cannot reach node {{ $labels.peer }}"}
+      # A node that has not been current since its start, as in a resync, reports no age.
+      - alert: DfsdOldCopy
+        expr: >-
+          (dfsd_age_seconds > 60 or (time() - dfsd_start_time_seconds unless dfsd_age_seconds))
+          and ignoring (role) dfsd_role{role="learner"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has not been current for {{ $value | humanizeDuration }}"}
       - alert: DfsdLowSpace
         expr: dfsd_free_bytes / dfsd_size_bytes < 0.1 or dfsd_free_inodes / dfsd_size_inodes < 0.1
         for: 10m

@@ -153,6 +153,10 @@ def alerts(machines: list[Machine]) -> None:
         check_alerts([healthy, scrape()], {"DfsdNoQuorum", "DfsdPeerDown"})
     edited = re.sub(r"(?m)^(dfsd_(alarm|hook_failing|free_bytes)\S*) .*", r"\1 1", healthy)
     check_alerts([edited], {"DfsdAlarm", "DfsdHookFailing", "DfsdLowSpace"})
+    learner = re.sub(r'(?m)^(dfsd_role{role="learner"}) .*', r"\1 1", healthy)
+    check_alerts([learner], set())
+    for age in ("dfsd_age_seconds 90", ""):
+        check_alerts([re.sub(r"(?m)^dfsd_age_seconds .*", age, learner)], {"DfsdOldCopy"})
 
 
 def watcher(machines: list[Machine]) -> None:

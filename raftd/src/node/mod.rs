@@ -30,6 +30,7 @@
 //! | `metrics`, `prometheus` | dfsctl show metrics; its text format |
 //! | `alarm`, `free_space`, `mount_problems`, `report` | the problems of this node |
 //! | `member_problems` | a node that is not a member, or not current |
+//! | `age` | how old the copy of a learner is |
 //! | `directories` | full quotas, and the remains of interrupted commands |
 //! | `lock_problems` | locks that block other mounts |
 //! | `mapping_problems` | files that several mounts change through mappings |
@@ -41,6 +42,7 @@
 //! | `hooks` | decides when the hooks of dfsd.conf run |
 //! | `parent` | the channel to the parent process |
 
+mod age;
 mod alarm;
 mod applied;
 mod audit;

@@ -60,6 +60,8 @@ const PROBLEMS_MAX: usize = 64;
 /// The kinds of problem of a node that is sound, but whose changes are not committed.
 pub const NO_QUORUM: &str = "quorum";
 pub const NO_WRITE: &str = "write";
+/// The kind of problem of a node that works, but is slow to commit or to apply.
+pub const LAG: &str = "lag";
 /// The kinds that are no problem, but state the scope of the locks on a mount of the node.
 pub const LOCAL_LOCKS: &str = "local-locks";
 pub const CLUSTER_LOCKS: &str = "cluster-locks";
@@ -142,7 +144,10 @@ impl Node {
         report.problems.extend(addresses);
         self.add_member_problems(&mut report.problems);
         report.problems.extend(self.consensus.peers.clock_problem());
-        if !probe {
+        if probe {
+            let age = self.own_age_problem(report);
+            report.problems.extend(age);
+        } else {
             // Only for status, which on older nodes too shows no problem that is not an alarm.
             report.problems.extend(self.lock_scopes());
         }
@@ -324,11 +329,11 @@ impl Node {
             let behind = now.logged_elsewhere.saturating_sub(now.applied);
             let text = format!("lagging: {behind} log entries behind");
             let remedy = "wait; if it persists, check its disk and the network";
-            CtlProblem::new(Warning, "lag", text, remedy)
+            CtlProblem::new(Warning, LAG, text, remedy)
         } else if now.resolved > before.resolved {
             let text = format!("lagging: a write takes more than {age} s");
             let remedy = "reduce the load, or check the disks and the network";
-            CtlProblem::new(Warning, "lag", text, remedy)
+            CtlProblem::new(Warning, LAG, text, remedy)
         } else {
             let text = format!("cannot write for {age} s: its changes are not committed");
             let remedy = "check the network and the disks of the other voters";

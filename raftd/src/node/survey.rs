@@ -75,7 +75,15 @@ impl Node {
         problems.extend(directories);
         problems.extend(locks);
         problems.extend(mappings);
-        let config = self.consensus.metrics().membership_config;
+        let metrics = self.consensus.metrics();
+        if let Some(leader) = members
+            .iter()
+            .find(|m| Some(m.id) == metrics.current_leader)
+        {
+            let silent = members.iter().filter(|member| !member.has_reported);
+            problems.extend(silent.filter_map(|m| self.peer_age_problem(m.id, &leader.report)));
+        }
+        let config = metrics.membership_config;
         problems.extend(find_problems(
             self.consensus.id(),
             &members,
