@@ -142,7 +142,7 @@ def provision(machine: Machine, member: Machine) -> None:
 def form_cluster(machines: list[Machine], package: str) -> None:
     first, *others = machines
     on_all(machines, partial(install_dfsd, package=package))
-    first.run(example("dfsctl init"))
+    first.run(example("dfsctl init prod"))
     for machine in others:
         provision(machine, first)
 
