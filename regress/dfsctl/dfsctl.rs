@@ -23,6 +23,7 @@ mod built;
 mod health;
 mod lock;
 mod names;
+mod recover;
 mod restart;
 
 use common::conf::MountId;
