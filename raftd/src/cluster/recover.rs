@@ -27,6 +27,7 @@ use crate::peer::handshake::NO_NODE_ID;
 use crate::peer::wire::{Candidate, LogId, PeerMsg, Vote};
 use crate::raft::Consensus;
 use crate::store::datadir::known_peers::StoreId;
+use crate::store::resync::INCOMPLETE;
 use common::ctl::MemberRole;
 use common::fs::NodeId;
 use common::log_warnx;
@@ -49,14 +50,14 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
     if store.is_witness() {
         return Err("a witness has no file data: recover on another node".into());
     }
-    if !store.is_resyncing() && store.resync_upto() > 0 {
+    if !store.is_resyncing() && !store.has_whole_copy() {
         // A resync counts as complete only after a checkpoint.
         store.trigger_checkpoint();
         // After a timeout, the next check fails.
         let _ = wait_until(|| store.resync_upto() == 0).await;
     }
-    if store.is_resyncing() || store.resync_upto() > 0 {
-        return Err("this node's copy is incomplete: see \"Salvage\" in dfs-repair(7)".into());
+    if !store.has_whole_copy() {
+        return Err(INCOMPLETE.into());
     }
     let members = consensus.metrics().membership_config;
     if members.voter_ids().all(|id| id == me.node) {

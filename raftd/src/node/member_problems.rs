@@ -15,7 +15,7 @@
 //! The problems of a node that is not a member, or whose copy is not current.
 
 use super::Node;
-use super::alarm::{NOT_MEMBER, RESYNC, alarm};
+use super::alarm::{NOT_MEMBER, RESYNC, alarm, see_procedure};
 use super::status::NO_CLUSTER;
 use crate::cluster::{membership, recover};
 use crate::peer::diagnose::EMPTY;
@@ -23,6 +23,7 @@ use crate::peer::expected::Call;
 use crate::peer::handshake::NO_NODE_ID;
 use common::ctl::health::CtlProblem;
 use common::ctl::health::Severity::{Critical, Warning};
+use common::ctl::member::RESYNC_DISK_FULL;
 
 const HAS_LEFT: &str = "has left the cluster: stop dfsd and move the data directory away";
 
@@ -38,13 +39,49 @@ impl Node {
         } else if store.is_expelled() {
             (recover::EXPELLED, EMPTY)
         } else if store.is_resyncing() {
-            let progress = self.resync_progress.to_string();
-            let remedy = "wait; see dfsctl show sync";
-            return Some(alarm(Warning, RESYNC, &progress, remedy));
+            return Some(self.resync_alarm());
         } else {
             return None;
         };
         Some(alarm(Critical, NOT_MEMBER, text, remedy))
+    }
+
+    /// The progress of a resync, or the space that it lacks.
+    fn resync_alarm(&self) -> CtlProblem {
+        let store = &self.consensus.store;
+        let progress = &self.resync_progress;
+        if let Some(problem) = progress
+            .missing()
+            .and_then(|bytes| self.no_room("up to", bytes))
+        {
+            return problem;
+        }
+        let had_copy = store.checkpointed().index().is_some() && !store.is_witness();
+        let text = if had_copy && !store.old_copy().exists() {
+            format!("{progress}; in place, so this node has no whole copy")
+        } else {
+            progress.to_string()
+        };
+        let remedy = if progress.is_disk_full() {
+            &see_procedure("Disk full")
+        } else {
+            "wait; see dfsctl show sync"
+        };
+        alarm(Warning, RESYNC, &text, remedy)
+    }
+
+    /// The alarm of a learner that lacks `about` so many `bytes` to keep its old copy in a resync.
+    fn no_room(&self, about: &str, bytes: u64) -> Option<CtlProblem> {
+        let old_copy = self.consensus.store.old_copy();
+        let mib = bytes.div_ceil(1 << 20);
+        let path = old_copy.journal_path();
+        let text = format!("{RESYNC_DISK_FULL}: needs {about} {mib} MB more to keep its old copy");
+        let remedy = format!(
+            "free {mib} MB outside the data directory; \
+             or, to go on without a whole copy until the resync ends, run rm {path}"
+        );
+        let is_waiting = old_copy.exists() && !old_copy.is_expendable();
+        is_waiting.then(|| alarm(Warning, RESYNC, &text, &remedy))
     }
 
     /// Adds to `problems` what only the peers and other callers reveal about this node.  These are
@@ -55,6 +92,11 @@ impl Node {
             let text = "needs resync: its file data is outdated";
             let remedy = "start a node that has current file data";
             problems.push(CtlProblem::new(Warning, RESYNC, text, remedy));
+        }
+        // The replay that follows the transfer can lack room too.
+        let missing = self.consensus.store.old_copy().missing();
+        if let Some(bytes) = missing.filter(|_| self.is_in_service()) {
+            problems.extend(self.no_room("at least", bytes));
         }
         let Some(Call {
             cluster, to, addr, ..

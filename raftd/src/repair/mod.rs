@@ -19,7 +19,7 @@
 //!
 //! | Module | Job |
 //! | --- | --- |
-//! | `resync`, `resync_data` | when to resync, and the transfer of metadata; then of file data |
+//! | `resync`, `resync_data` | when to resync, the metadata and the old copy; the file data |
 //! | `nearest` | which peers are asked first |
 //! | `source` | serves metadata and blocks to peers |
 //! | `blocks` | repairs blocks that failed their checksum |

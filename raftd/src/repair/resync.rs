@@ -34,14 +34,18 @@
 //! replaying the log makes them consistent.  The leader retains that log up to its limit
 //! (space/compaction.rs).  If that is not enough the resync starts over, with less to fetch.
 //!
+//! A node whose state is only outdated keeps that until the new one is whole (old_copy.rs).
+//!
 //! The source must have applied at least this node's checkpoint.  If it has not, it may be unable
 //! to commit anything without this node.  So this node then accepts entries, without applying them,
 //! and if necessary leads until the source has caught up.  As leader it proposes nothing from its
 //! stale metadata, because it has no session and grants no read barrier.
 
+mod old_copy;
+
 use super::divergence::wait_diverged;
 use super::resync_data::{BATCH_BYTES, DataTransfer, Progress};
-use super::{POLL, RETRY, nearest, no_source, request, source::unpack};
+use super::{APPLY_TIMEOUT, POLL, RETRY, nearest, no_source, request, source::unpack};
 use crate::cluster::{membership::can_spare, rejoin::rejoin};
 use crate::env::clock::{sleep, timeout};
 use crate::env::file::is_full;
@@ -66,6 +70,13 @@ const LEADERLESS_AFTER: Duration = Duration::from_secs(5);
 /// Waits until a resync is needed, and marks that on disk.  If raftd was started so marked, does
 /// the transfer, or first gets a new node ID if the log was lost.  Returns when raftd must restart.
 pub async fn watch(consensus: &Consensus, progress: &Progress) {
+    tokio::select! {
+        () = begin_or_continue(consensus, progress) => {}
+        () = old_copy::watch(consensus) => {}
+    }
+}
+
+async fn begin_or_continue(consensus: &Consensus, progress: &Progress) {
     if consensus.store.is_resyncing() {
         return match consensus.store.rejoin_id() {
             Some(store) => rejoin(consensus, store.0).await,
@@ -75,13 +86,21 @@ pub async fn watch(consensus: &Consensus, progress: &Progress) {
             },
         };
     }
-    let cause = tokio::select! {
-        () = wait_log_gone(consensus) => "log: the missing entries were compacted",
-        () = wait_corrupt(consensus) => "metadata: corrupt on disk",
-        () = wait_diverged(consensus) => "state: diverged from the majority",
+    let (cause, is_intact) = tokio::select! {
+        () = wait_log_gone(consensus) => ("log: the missing entries were compacted", true),
+        () = wait_corrupt(consensus) => ("metadata: corrupt on disk", false),
+        () = wait_diverged(consensus) => ("state: diverged from the majority", false),
     };
     log_warnx!("{cause}: starting a resync");
-    retry(|| consensus.store.begin_resync()).await;
+    let store = &consensus.store;
+    if !is_intact {
+        return retry(|| store.begin_resync()).await;
+    }
+    if store.resync_upto() > 0 {
+        // The result of the last resync counts as whole only after a checkpoint.
+        let _ = timeout(APPLY_TIMEOUT, store.checkpoint_now()).await;
+    }
+    retry(|| store.begin_resync_with_old_copy()).await;
 }
 
 /// Returns when the leader has compacted entries that this node lacks, and a peer can serve a
@@ -137,7 +156,11 @@ async fn resync(consensus: &Consensus, progress: &Progress) {
         let cause = match transfer.await {
             Ok(upto) => break upto,
             Err(e) => {
-                progress.set_disk_full(is_disk_full(consensus, &e));
+                let store = &consensus.store;
+                let is_full = is_disk_full(consensus, &e);
+                progress.set_disk_full(is_full);
+                // After an error, `old_copy::watch` tries again.
+                let _ = block_in_place(|| store.old_copy().review(store.data(), is_full));
                 e.to_string()
             }
         };
@@ -150,10 +173,26 @@ async fn resync(consensus: &Consensus, progress: &Progress) {
             log_warnx!("resync: {cause}");
             logged = cause;
         }
-        sleep(pause).await;
+        sleep(PAUSE_MIN).await;
+        let _ = timeout(pause - PAUSE_MIN, wait_for_room(consensus, progress)).await;
     };
     retry(|| consensus.store.end_resync(upto)).await;
     log_info!("resync: complete");
+}
+
+/// Returns when a transfer that lacked room for the old copy has much more, or no old copy.
+async fn wait_for_room(consensus: &Consensus, progress: &Progress) {
+    let store = &consensus.store;
+    let Some(missing) = progress.missing() else {
+        return std::future::pending().await;
+    };
+    let free = || block_in_place(|| store.data().free_space()).unwrap_or(0);
+    let wanted = free().saturating_add(missing / 2);
+    while store.old_copy().exists() && free() < wanted {
+        sleep(RETRY).await;
+    }
+    progress.set_missing(0);
+    progress.set_disk_full(false);
 }
 
 /// Stands for election while the source lags and there is no leader, since this node may have the

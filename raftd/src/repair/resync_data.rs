@@ -20,11 +20,16 @@
 //! would count as the space of other programs (space/pressure.rs).
 
 mod fetch;
+mod progress;
+mod space;
 mod throttle;
+
+pub use self::progress::Progress;
 
 use self::fetch::Fetcher;
 use self::throttle::Throttle;
 use super::source::{self, EXTENTS_MAX, FETCH_BYTES_MAX};
+use crate::env::file::is_full;
 use crate::env::task::block_in_place;
 use crate::env::tuning::Tunable;
 use crate::fs::extent::{self, Bitmap, EXTENT_BLOCKS, EXTENT_BYTES, SearchResult};
@@ -43,15 +48,14 @@ use crate::store::{Store, position};
 use crate::util::invalid;
 use bytes::Bytes;
 use common::checksum::{BAD, UNKNOWN, block_checksum, verify_blocks};
-use common::ctl::{CtlSync, member::RESYNC_DISK_FULL};
-use common::fs::{BLOCK, FILE_MAX, InodeNo, NodeId};
+use common::fs::{BLOCK, FILE_MAX, InodeNo};
 use common::{fatal, log_warn, log_warnx};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use std::collections::VecDeque;
+use std::io;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::{fmt, io};
+use std::sync::atomic::Ordering::Relaxed;
 
 /// Bytes of metadata that are committed to the new database at a time.
 pub(super) const BATCH_BYTES: usize = 16 << 20;
@@ -64,58 +68,6 @@ const INODES: usize = 256;
 const SYNC_BYTES: u64 = 256 << 20;
 const SYNC_BYTES_BUSY: u64 = 16 << 20;
 const SYNC_FILES: u64 = 4096;
-
-/// The progress of a resync, for dfsctl.
-#[derive(Default)]
-pub struct Progress {
-    files: AtomicU64,
-    all_files: AtomicU64,
-    blocks: AtomicU64,
-    all_blocks: AtomicU64,
-    /// One more than `blocks` when the last attempt filled the disk; otherwise 0.  The disk counts
-    /// as full until a later attempt gets further.
-    full_at: AtomicU64,
-}
-
-impl Progress {
-    /// Records whether the attempt that has just failed did so for lack of disk space.
-    pub(super) fn set_disk_full(&self, is_full: bool) {
-        let next = self.blocks.load(Relaxed).saturating_add(1);
-        self.full_at.store(if is_full { next } else { 0 }, Relaxed);
-    }
-
-    pub fn show(&self, node: NodeId, seconds: u64) -> CtlSync {
-        let at = |n: &AtomicU64| n.load(Relaxed);
-        CtlSync {
-            node,
-            files: at(&self.files),
-            all_files: at(&self.all_files),
-            bytes: at(&self.blocks).saturating_mul(BLOCK),
-            all_bytes: at(&self.all_blocks).saturating_mul(BLOCK),
-            seconds,
-        }
-    }
-}
-
-impl fmt::Display for Progress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let at = |n: &AtomicU64| n.load(Relaxed);
-        let mib = |blocks: &AtomicU64| at(blocks).saturating_mul(BLOCK) >> 20;
-        let files = at(&self.files);
-        let done = mib(&self.blocks);
-        let total = mib(&self.all_blocks);
-        let is_full = at(&self.blocks) < at(&self.full_at);
-        match at(&self.all_files) {
-            0 if is_full => write!(f, "{RESYNC_DISK_FULL}: no room for the metadata"),
-            _ if is_full => write!(f, "{RESYNC_DISK_FULL}: {done} of {total} MB copied"),
-            0 => f.write_str("resync: copying metadata"),
-            all => write!(
-                f,
-                "resync: copying: {files} of {all} files, {done} of {total} MB"
-            ),
-        }
-    }
-}
 
 /// A file whose local backing file is outdated or missing.
 struct StaleFile {
@@ -206,6 +158,7 @@ impl<'a> DataTransfer<'a> {
             return Err(io::Error::other(cause));
         }
         consensus.peers.set_resync_index(meta_index);
+        block_in_place(|| store.note_role(&new));
         let history = block_in_place(|| store.resync_history())?;
         Ok(DataTransfer {
             consensus,
@@ -231,6 +184,16 @@ impl<'a> DataTransfer<'a> {
     /// commits.  The peers send current data, so this returns the last log entry whose writes they may
     /// include; this node must not serve reads before it has applied that entry.
     pub async fn run(mut self) -> io::Result<u64> {
+        let result = self.transfer().await;
+        if result.as_ref().is_err_and(is_full) && self.store.old_copy().exists() {
+            let least = self.store.old_copy().missing().unwrap_or(1);
+            let missing = block_in_place(|| self.missing_space())?.max(least);
+            self.progress.set_missing(missing);
+        }
+        result
+    }
+
+    async fn transfer(&mut self) -> io::Result<u64> {
         if !self.store.is_resyncing() {
             // Apply would be changing the same files.
             return Err(io::Error::other("no resync is in progress"));
@@ -246,12 +209,12 @@ impl<'a> DataTransfer<'a> {
         self.progress
             .all_blocks
             .store(totals.data_blocks(), Relaxed);
+        let next_copy = InodeNo(COPY_BIT | totals.snapshots.copies);
+        block_in_place(|| self.free_space(next_copy))?;
         // After files were deleted, no attempt can get as far as the one that filled the disk.
         if totals.data_blocks() < self.progress.full_at.load(Relaxed) {
             self.progress.set_disk_full(false);
         }
-        let next_copy = InodeNo(COPY_BIT | totals.snapshots.copies);
-        block_in_place(|| self.free_space(next_copy))?;
         let fetcher = Fetcher::new(self.consensus).await;
         let mut in_flight = FuturesOrdered::new();
         loop {
@@ -284,53 +247,11 @@ impl<'a> DataTransfer<'a> {
             }
             self.sync();
             self.store.data().protect(&self.synced)?;
-            self.commit_checksums(0)
+            self.commit_checksums(0)?;
+            self.store.keep_old_log()
         })?;
         // A kept file may have writes from after this node's checkpoint, whose log may be lost.
         Ok(self.upto.max(self.consensus.peers.max_applied()))
-    }
-
-    /// Makes room: removes or shortens backing files, in all 256 directories, to match `new`.
-    /// `next_copy` is the first copy (store/copy.rs) that the log after `new` makes.
-    fn free_space(&mut self, next_copy: InodeNo) -> io::Result<()> {
-        let data = self.store.data();
-        for dir in 0..=u8::MAX {
-            data.remove_new_copy(dir)?;
-            for ino in data.inodes(dir)? {
-                let ino = ino?;
-                let inode = file::get(&self.new.read(), ino).map_err(io::Error::other)?;
-                let is_current = |new| self.is_current(&self.store.meta().read(), ino, new);
-                match &inode {
-                    Some(inode) if is_current(inode) => data.shorten(ino, inode.size())?,
-                    Some(inode) => data.free_tail(ino, inode.size())?,
-                    // This node has overwritten its source, which an empty file tells the replay.
-                    _ if ino >= next_copy => data.truncate(ino, 0)?,
-                    _ => self.dead.extend(data.forget(ino)),
-                }
-                self.unsynced_files += 1;
-                if self.unsynced_files >= Tunable::ResyncSyncFiles.or(SYNC_FILES) {
-                    self.sync();
-                }
-            }
-            self.remove_orphaned_checksums(dir, next_copy)?;
-        }
-        self.sync();
-        Ok(())
-    }
-
-    /// Queues the checksum files that have neither an inode nor a backing file for unlinking.  A
-    /// crash can leave one, since the two files are not created or unlinked atomically.  The replay
-    /// rewrites those from `next_copy` on.
-    fn remove_orphaned_checksums(&mut self, dir: u8, next_copy: InodeNo) -> io::Result<()> {
-        let data = self.store.data();
-        for ino in data.checksummed(dir)? {
-            let ino = ino?;
-            let inode = file::get(&self.new.read(), ino).map_err(io::Error::other)?;
-            if inode.is_none() && ino < next_copy && !data.exists(ino) {
-                self.dead.extend(data.forget(ino));
-            }
-        }
-        Ok(())
     }
 
     /// Whether the backing file already has the data of the `new` inode.  It does not if the inode
@@ -533,6 +454,7 @@ impl<'a> DataTransfer<'a> {
             return Err(invalid("reply does not match the request"));
         }
         self.upto = self.upto.max(blocks.upto);
+        self.prepare_overwrites(requested, blocks)?;
         for (requested, states) in requested.iter().zip(&blocks.states) {
             self.store_extent(requested, &requested.with_holes(states), &mut bytes)?;
             if states.iter().any(|state| *state != Block::Included) {
@@ -557,6 +479,22 @@ impl<'a> DataTransfer<'a> {
             self.sync();
         }
         self.commit_checksums(BATCH_BYTES)
+    }
+
+    /// Saves the blocks that a reply overwrites for the old copy, so that they share one sync.
+    fn prepare_overwrites(&self, requested: &[RequestedExtent], blocks: &Blocks) -> io::Result<()> {
+        let data = self.store.data();
+        for (RequestedExtent { extent, .. }, states) in requested.iter().zip(&blocks.states) {
+            let mut at = extent.extent * EXTENT_BYTES;
+            for run in states.chunk_by(PartialEq::eq) {
+                let end = at + run.len() as u64 * BLOCK;
+                if matches!(run.first(), Some(Block::Included | Block::Zeros)) {
+                    data.old_copy().prepare(data, extent.ino, at..end)?;
+                }
+                at = end;
+            }
+        }
+        Ok(())
     }
 
     /// Applies a peer's reply for one extent, by runs of blocks with the same state, taking data

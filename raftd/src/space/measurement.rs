@@ -163,8 +163,12 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
     let meta = store.meta();
     let data = store.data();
     // A segment or a database is unlinked some time before its blocks are freed.
-    let is_freeing =
-        || store.log().stats().is_removing || meta.is_freeing() || !data.is_reclaimed();
+    let is_freeing = || {
+        store.log().stats().is_removing
+            || meta.is_freeing()
+            || !data.is_reclaimed()
+            || store.old_copy().exists()
+    };
     let overhead = store.overhead_bytes()?;
     // Apply changes the usage and the backlog together, under the lock that this view holds.
     let view = meta.read();
@@ -180,7 +184,12 @@ fn measure_once(store: &Store, reserve: u64, unallocated_log: u64) -> Measured<(
     let was_freeing = is_freeing() || backlog.cut > 0;
     let written = data.written();
     let holes = store.holes();
-    let (local, unsynced) = data.measure()?;
+    let kept = store.old_copy().usage();
+    let (mut local, unsynced) = data.measure()?;
+    // The old copy of a resync must not lower the capacity: a voter gives it up to make room.
+    let (kept_bytes, kept_files) = kept.min(store.old_copy().usage());
+    local.free = local.free.saturating_add(kept_bytes).min(local.all);
+    local.inodes_free = local.inodes_free.saturating_add(kept_files);
     let after = superblock::load(&meta.read())?;
     let last_backlog = store.account().backlog();
     let drained = backlog.bytes.saturating_sub(last_backlog.bytes);

@@ -276,7 +276,7 @@ impl Checkpoint {
     /// Checkpoints everything applied so far, and waits for completion.  False if the disk refuses
     /// a job, or the thread has stopped.
     pub async fn request(&self) -> bool {
-        self.store.trigger.request().await.unwrap_or(false)
+        self.store.checkpoint_now().await
     }
 
     /// Makes a final checkpoint and joins the thread.  Call it after openraft has stopped.
@@ -288,6 +288,11 @@ impl Checkpoint {
 }
 
 impl Store {
+    /// Takes a checkpoint while apply continues.  False if the disk refuses a job, or raftd stops.
+    pub async fn checkpoint_now(&self) -> bool {
+        self.trigger.request().await.unwrap_or(false)
+    }
+
     /// Takes a checkpoint, and holds back apply until the result is dropped.  None if the
     /// checkpoint fails or is blocked.
     pub async fn pause_apply(&self) -> Option<MutexGuard<'_, ()>> {
@@ -401,7 +406,9 @@ fn checkpoint(store: &Store, kind: Kind) -> bool {
     let position = at.clone();
     // The overlay can change without an entry: repair and scrub store checksums in it.
     let is_same = position.last_applied == store.checkpointed().last_applied;
-    if is_same && store.meta.overlay_bytes() == 0 && store.data.is_reclaimed() {
+    // The end of the old copy needs repaired files to be durable, which may leave no trace there.
+    let is_due = store.old_copy().exists() && !store.is_resyncing();
+    if is_same && !is_due && store.meta.overlay_bytes() == 0 && store.data.is_reclaimed() {
         store.finish_resync_at(&position);
         store.remove_unreadable_journals_at(&position);
         store.trigger.reset();

@@ -25,18 +25,25 @@
 //! Data normally reaches the disk twice, in the log and here.  Large appends are the exception: the
 //! log writes them directly into the backing file (indirect/).  A file may therefore be longer than
 //! its inode says, and is changed only under its `FileGuard`.
+//!
+//! While a resync keeps an old copy, each change first saves what it destroys (kept.rs).
 
 mod copy;
 mod ffs;
+mod kept;
+mod list;
 mod masked;
 mod space;
 mod sync;
+#[cfg(test)]
+mod tests;
 
 pub(super) use self::masked::blocks_of;
 pub use self::sync::Unregistered;
 
-use super::data_path::{CHECKSUM_SUFFIX, backing_path, checksum_file, dir_of};
+use super::data_path::{backing_path, checksum_file, dir_of};
 use super::indirect::{FileGuard, IndirectWrites};
+use super::undo::{Journal, OldCopy};
 use crate::env::file::fs::{self, File, OpenOptions};
 use crate::env::file::{
     self, Durable, FileExt, MetadataExt, open_retrying, read_full, sync_dir, write_zeros,
@@ -147,6 +154,9 @@ pub struct Data {
     /// For each subdirectory, the use of its name for an unfinished copy.
     new_copies: Vec<Mutex<()>>,
     indirect: Arc<IndirectWrites>,
+    old_copy: OldCopy,
+    /// The journal of the old copy, if reads show that copy.
+    shown: Option<Journal>,
 }
 
 impl Data {
@@ -173,6 +183,8 @@ impl Data {
             files: Mutex::default(),
             new_copies: (0..=u8::MAX).map(|_| Mutex::default()).collect(),
             indirect,
+            old_copy: OldCopy::default(),
+            shown: None,
         })
     }
 
@@ -183,6 +195,9 @@ impl Data {
 
     /// Up to `len` bytes from `offset`; fewer only at the end of the file.
     pub fn read(&self, ino: InodeNo, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        if let Some(journal) = &self.shown {
+            return journal.read_former(ino, offset, len);
+        }
         let cached = self.cached(&mut self.files.lock(), ino);
         let file = match cached {
             Some(file) => file,
@@ -205,10 +220,15 @@ impl Data {
     /// stores all of `bytes`, so a masked one needs the result of `merge`.  Returns how many of them
     /// an indirect write had already put in place.
     pub fn apply(&self, op: &DataOp, old_size: u64, bytes: &[u8]) -> io::Result<u64> {
+        if self.old_copy.exists() && self.indirect.is_marked(op.ino()) {
+            // Growing may clear what lies beyond the inode's size.
+            self.keep_tail(op.ino(), old_size)?;
+        }
         match *op {
             DataOp::Write { ino, offset, .. } => {
                 let len = bytes.len() as u64;
                 let range = offset..offset + len;
+                self.keep_range(ino, range.clone())?;
                 self.account_write(len)?;
                 let guard = self.indirect.lock_file(ino);
                 let file = self.writable(ino)?;
@@ -220,6 +240,7 @@ impl Data {
                 return self.change(ino, &file, range, || guard.write(&file, offset, bytes));
             }
             DataOp::Truncate { ino, size } => {
+                self.keep_tail(ino, size)?;
                 let guard = self.indirect.lock_file(ino);
                 let file = self.writable(ino)?;
                 guard.grow(&file, old_size, size..size)?;
@@ -233,6 +254,7 @@ impl Data {
                 len,
                 blocks,
             } => {
+                self.keep_tail(ino, u64::MAX)?;
                 // Grow now rather than in the Truncate that follows: growing may cut the file,
                 // which would free the reserved blocks.
                 let file = self.writable(ino)?;
@@ -252,25 +274,28 @@ impl Data {
 
     /// Writes in place, without syncing.  Leaves a hole before `offset` if the file is shorter.
     pub fn write(&self, ino: InodeNo, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let range = offset..offset + bytes.len() as u64;
+        self.keep_range(ino, range.clone())?;
         self.account_write(bytes.len() as u64)?;
         let guard = self.indirect.lock_file(ino);
         let file = self.writable(ino)?;
-        let range = offset..offset + bytes.len() as u64;
         let write = || guard.write(&file, offset, bytes);
         self.change(ino, &file, range, write).map(drop)
     }
 
     /// Overwrites corrupt data with the correct bytes.
     pub fn repair(&self, ino: InodeNo, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let range = offset..offset + bytes.len() as u64;
+        self.keep_range(ino, range.clone())?;
         self.account_write(bytes.len() as u64)?;
         let guard = self.indirect.lock_file(ino);
         let file = self.writable(ino)?;
-        let range = offset..offset + bytes.len() as u64;
         self.change(ino, &file, range, || guard.repair(&file, offset, bytes))
     }
 
     /// Zeroes the block at `offset`, even if the disk cannot read it.  Keeps the file's size.
     pub fn zero_block(&self, ino: InodeNo, offset: u64) -> io::Result<()> {
+        self.keep_range(ino, offset..offset + BLOCK)?;
         let _guard = self.indirect.lock_file(ino);
         let file = self.writable(ino)?;
         let size = file.metadata()?.len();
@@ -284,6 +309,7 @@ impl Data {
 
     /// Sets the size of the file.  An extension is a hole.
     pub fn truncate(&self, ino: InodeNo, size: u64) -> io::Result<()> {
+        self.keep_tail(ino, size)?;
         let guard = self.indirect.lock_file(ino);
         let file = self.writable(ino)?;
         self.change(ino, &file, size..size, || guard.truncate(&file, size))
@@ -305,14 +331,17 @@ impl Data {
 
     /// Zeroes a range, as far as it lies within the file, by punching a hole if possible.
     pub fn zero(&self, ino: InodeNo, offset: u64, len: u64) -> io::Result<()> {
+        let range = offset..offset.saturating_add(len);
+        self.old_copy.keep(self, ino, range.clone(), 0)?;
         let guard = self.indirect.lock_file(ino);
         let file = self.writable(ino)?;
-        guard.save_ranges(&file, offset..offset.saturating_add(len))?;
+        guard.save_ranges(&file, range)?;
         punch(&*file, offset, len).unwrap_or_else(|| write_zeros(&file, offset, len))
     }
 
     /// Frees a range that nothing reads any more, if the disk can punch holes.
     pub(super) fn free_range(&self, ino: InodeNo, range: Range<u64>) -> io::Result<()> {
+        self.old_copy.keep(self, ino, range.clone(), 0)?;
         let guard = self.indirect.lock_file(ino);
         let file = self.open_write(ino)?;
         guard.save_ranges(&file, range.clone())?;
@@ -323,10 +352,12 @@ impl Data {
     /// disk does not support that, or lacks the space.  Apply must not wait for space here: a
     /// replay may reserve space that the file has since released to other files.
     pub fn reserve(&self, ino: InodeNo, offset: u64, len: u64, blocks: u64) -> io::Result<()> {
+        self.keep_tail(ino, u64::MAX)?;
         let file = self.writable(ino)?;
         // In a replay the blocks may be allocated already, and must not be counted twice.
         let has = file.metadata()?.blocks().saturating_mul(512);
         let missing = blocks.saturating_mul(BLOCK).saturating_sub(has);
+        self.old_copy.keep(self, ino, 0..0, missing)?;
         if !self.has_space(missing)? {
             log_warnx!("inode {ino}: disk full: {missing} bytes not preallocated");
             return Ok(());
@@ -347,6 +378,7 @@ impl Data {
     /// Makes `contents` the entire file, when an inode's inline data moves to a backing file.  On
     /// FFS, notes that a replay rewrites the file completely, which spares most writes a sync.
     pub fn spill(&self, ino: InodeNo, contents: &[u8]) -> io::Result<()> {
+        self.keep_tail(ino, 0)?;
         self.account_write(contents.len() as u64)?;
         let guard = self.indirect.lock_file(ino);
         let file = self.open_dirty(ino, true)?;
@@ -407,7 +439,7 @@ impl Data {
 
     /// Truncates the files of these removed inodes to zero length, ignoring errors.
     pub fn truncate_all(&self, dead: &[InodeNo]) {
-        for ino in dead {
+        for ino in dead.iter().filter(|ino| self.keep_tail(**ino, 0).is_ok()) {
             let guard = self.indirect.lock_file(*ino);
             let _ = self.open_write(*ino).and_then(|f| guard.cut(&f, 0));
         }
@@ -417,6 +449,7 @@ impl Data {
     pub(super) fn trim(&self, guard: &FileGuard<'_>, ino: InodeNo, size: u64) -> io::Result<File> {
         let file = self.open_write(ino)?;
         if file.metadata()?.len() > size {
+            self.keep_tail(ino, size)?;
             guard.cut(&file, size)?;
         }
         Ok(file)
@@ -429,7 +462,7 @@ impl Data {
 
     /// Unlinks a backing file that has no inode, and returns its directory for the caller to sync.
     pub(super) fn discard(&self, guard: &FileGuard<'_>, ino: InodeNo) -> io::Result<File> {
-        ignore_missing(guard.unlink())?;
+        ignore_missing(self.unlink_or_retire(guard, ino))?;
         File::open(self.subdir(dir_of(ino)))
     }
 
@@ -477,7 +510,7 @@ impl Data {
     pub fn unlink(&self, dead: &[InodeNo]) -> Vec<InodeNo> {
         let mut left = Vec::new();
         for ino in dead {
-            match ignore_missing(self.indirect.lock_file(*ino).unlink()) {
+            match ignore_missing(self.unlink_or_retire(&self.indirect.lock_file(*ino), *ino)) {
                 // The next checkpoint drops the file from its list, so it must sync the directory,
                 // even if a killed raftd has done the unlink.
                 Ok(()) => {
@@ -501,6 +534,9 @@ impl Data {
     }
 
     pub fn exists(&self, ino: InodeNo) -> bool {
+        if let Some(journal) = &self.shown {
+            return matches!(journal.former_len(ino), Ok(Some(_)));
+        }
         let is_open = self.files.lock().open.contains_key(&ino);
         is_open || self.path(ino).exists()
     }
@@ -512,33 +548,6 @@ impl Data {
             self.close(ino);
         }
         is_missing
-    }
-
-    /// The inodes that have a backing file in one of the 256 subdirectories.
-    pub fn inodes(&self, dir: u8) -> io::Result<impl Iterator<Item = io::Result<InodeNo>>> {
-        self.list(dir, "")
-    }
-
-    /// The inodes that have a checksum file in one of the 256 subdirectories.
-    pub fn checksummed(&self, dir: u8) -> io::Result<impl Iterator<Item = io::Result<InodeNo>>> {
-        self.list(dir, CHECKSUM_SUFFIX)
-    }
-
-    /// The inodes of the files in a subdirectory whose names are a number and `suffix`.
-    fn list(
-        &self,
-        dir: u8,
-        suffix: &'static str,
-    ) -> io::Result<impl Iterator<Item = io::Result<InodeNo>>> {
-        let files = fs::read_dir(self.subdir(dir))?;
-        Ok(files.filter_map(move |file| match file {
-            Ok(file) => {
-                let name = file.file_name();
-                let number = name.to_str()?.strip_suffix(suffix)?;
-                Some(Ok(InodeNo(u64::from_str_radix(number, 16).ok()?)))
-            }
-            Err(e) => Some(Err(e)),
-        }))
     }
 
     /// Sets whether the following changes may have been made before the start.  They may then use
@@ -669,124 +678,5 @@ impl Data {
 
     fn subdir(&self, n: u8) -> PathBuf {
         self.dir.join(format!("{n:02x}"))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::env::file::ZERO_STEP;
-    use crate::store::{Store, StoreOptions, checkpoint::Checkpoint};
-    use common::fs::NodeId;
-
-    const OPEN_MAX: usize = 64;
-
-    fn open_store(dir: &Path) -> Store {
-        let mut opts = StoreOptions {
-            map_size: 1 << 20,
-            open_files: OPEN_MAX,
-            log: Default::default(),
-        };
-        opts.log.wal.segment_size = 1 << 16;
-        Store::open(dir, "test", NodeId(1), &opts).unwrap()
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn a_checkpoint_leaves_the_dirty_files_to_a_resync() {
-        let dir = crate::store::test_dir("resync-dirty");
-        let open = || Arc::new(open_store(&dir));
-        open().begin_resync().unwrap();
-        let store = open();
-        let fetched = InodeNo(100);
-        let dead = InodeNo(101);
-        store.data.write(fetched, 0, b"new").unwrap();
-        store.data.write(dead, 0, b"old").unwrap();
-        store.data.queue_unlink(store.data.forget(dead).collect());
-        Checkpoint::start(store.clone()).unwrap().shutdown();
-        assert_eq!(store.data.take_dirty().files, [fetched, dead].into());
-        assert!(!store.data.exists(dead));
-        drop(store);
-        fs::remove_dir_all(dir).unwrap();
-    }
-
-    #[test]
-    fn a_start_removes_an_unfinished_copy() {
-        let dir = crate::store::test_dir("new-copy");
-        let draft = open_store(&dir)
-            .data
-            .subdir(7)
-            .join(crate::store::data_path::NEW_COPY);
-        fs::write(&draft, "copy").unwrap();
-        drop(open_store(&dir));
-        assert!(!draft.exists());
-        fs::remove_dir_all(dir).unwrap();
-    }
-
-    #[test]
-    fn life_of_backing_files() {
-        let dir = crate::store::test_dir("data");
-        Data::create(&dir).unwrap();
-        let data = Data::open(&dir, OPEN_MAX, IndirectWrites::new(&dir, &dir)).unwrap();
-        let ino = InodeNo(0x1ab);
-        data.write(ino, 5, b"hello").unwrap();
-        assert_eq!(data.read(ino, 0, 100).unwrap(), b"\0\0\0\0\0hello");
-        let inodes = |dir| data.inodes(dir).unwrap().map(Result::unwrap);
-        assert!(inodes(0xab).eq([ino]) && inodes(0xac).count() == 0);
-        data.spill(ino, b"abc").unwrap();
-        assert_eq!(data.read(ino, 1, 1).unwrap(), b"b");
-        assert_eq!(data.read(ino, 9, 1).unwrap(), b"");
-        data.shorten(ino, 7).unwrap();
-        data.shorten(ino, 2).unwrap();
-        assert_eq!(data.read(ino, 0, 100).unwrap(), b"ab");
-        data.spill(ino, b"abc").unwrap();
-        data.truncate(ino, 5).unwrap();
-        assert_eq!(fs::read(dir.join("ab/1ab")).unwrap(), b"abc\0\0");
-
-        data.write(ino, 0, &[1; 3 * ZERO_STEP]).unwrap();
-        data.zero(ino, 10, 5).unwrap();
-        write_zeros(&data.writable(ino).unwrap(), 20, 2 * ZERO_STEP as u64).unwrap();
-        data.zero(ino, 3 * ZERO_STEP as u64 - 1, 1 << 40).unwrap();
-        data.reserve(ino, 0, 4 * ZERO_STEP as u64, ZERO_STEP as u64 / 1024)
-            .unwrap();
-        // A reservation that does not fit is not an error.
-        data.reserve(ino, 0, 1 << 50, 1 << 38).unwrap();
-        let mut want = vec![1; 3 * ZERO_STEP];
-        want[10..15].fill(0);
-        want[20..20 + 2 * ZERO_STEP].fill(0);
-        want[3 * ZERO_STEP - 1] = 0;
-        assert!(fs::read(dir.join("ab/1ab")).unwrap() == want);
-
-        let dirty = data.take_dirty();
-        assert!(dirty.files.contains(&ino) && dirty.dirs.contains(&0xab));
-        data.sync(&dirty).unwrap();
-        assert!(data.take_dirty().files.is_empty());
-
-        data.remove(ino, 7);
-        assert!(data.take_dirty_upto(6).dead.is_empty());
-        assert!(dir.join("ab/1ab").exists());
-        data.truncate_dead();
-        assert_eq!(fs::metadata(dir.join("ab/1ab")).unwrap().len(), 0);
-        let dirty = data.take_dirty();
-        assert!(data.unlink(&dirty.dead).is_empty());
-        assert!(!dir.join("ab/1ab").exists());
-        assert!(data.unlink(&dirty.dead).is_empty());
-        assert!(data.open_read(ino).is_err());
-
-        // A full disk gets back the inode of a dead file that a crash has left.
-        data.write(ino, 0, b"dead").unwrap();
-        data.queue_unlink(data.forget(ino).collect());
-        data.truncate_dead();
-        assert!(!dir.join("ab/1ab").exists());
-
-        // More files than are kept open, and a sync of all at once.
-        for n in 1000..1000 + 2 * OPEN_MAX as u64 {
-            data.write(InodeNo(n), 0, &n.to_be_bytes()).unwrap();
-        }
-        assert_eq!(data.files.lock().open.len(), OPEN_MAX);
-        data.sync(&data.take_dirty()).unwrap();
-        for n in 1000..1000 + 2 * OPEN_MAX as u64 {
-            assert_eq!(data.read(InodeNo(n), 0, 8).unwrap(), n.to_be_bytes());
-        }
-        fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -54,6 +54,7 @@
 //! baseline    reference values for detecting disk pressure         datadir/baseline.rs
 //! resync      a resync is in progress                              datadir/resync.rs
 //! resync.history  the backing files that resyncs have changed      datadir/resync_history.rs
+//! resync.undo, *.kept  the copy from before a resync               undo/
 //! forgot      the log or the database was lost                     datadir/quarantine.rs
 //! recover     forced recovery as a one-node cluster is pending     datadir/recover.rs
 //! expelled    a peer's forced recovery has excluded this node      datadir/recover.rs
@@ -88,10 +89,12 @@ pub mod queue;
 mod replay_checksums;
 mod replay_zeros;
 pub mod reserves;
+pub mod resync;
 pub mod salvage;
 pub mod state_machine;
 mod sweep;
 pub mod types;
+pub mod undo;
 pub mod wal;
 
 pub use self::error::{CLONED, StoreError};
@@ -117,8 +120,7 @@ use damage::DamageMap;
 use data::Data;
 use datadir::identity::{self, StoreIdentity};
 use datadir::known_peers::{KnownPeers, StoreId};
-use datadir::resync::{self, Resync};
-use datadir::resync_history::ResyncHistory;
+use datadir::resync::Resync;
 use datadir::{quarantine, recover};
 use log_store::LogStore;
 use open::Markers;
@@ -177,6 +179,14 @@ fn with_context(what: impl fmt::Display, e: &io::Error) -> io::Error {
     io::Error::new(e.kind(), format!("{what}: {e}"))
 }
 
+/// The number of the last run of raftd in the data directory; 0 before the first.
+fn last_incarnation(dir: &Path) -> io::Result<u64> {
+    match file::read_optional(&dir.join(INCARNATION_FILE))? {
+        Some(text) => text.trim().parse().map_err(io::Error::other),
+        None => Ok(0),
+    }
+}
+
 /// Creates an empty directory for one test.
 #[cfg(test)]
 pub(crate) fn test_dir(name: &str) -> PathBuf {
@@ -212,6 +222,8 @@ pub struct Store {
     published: watch::Sender<Position>,
     checkpoints: AtomicU64,
     resync: Mutex<Option<Resync>>,
+    /// Held while a resync is scheduled with an old copy, and while its marker is removed.
+    marker_lock: Mutex<()>,
     source_lags: AtomicBool,
     /// The extents of file data that await repair.
     pub damage: DamageMap,
@@ -221,6 +233,7 @@ pub struct Store {
     lost_peers: Mutex<Option<Vec<(NodeId, StoreId)>>>,
     is_expelled: bool,
     map_size: usize,
+    log_options: log_store::LogOptions,
     alarm: Mutex<Option<String>>,
     /// The unreadable journals of new files, until a checkpoint reaches `lost_copies_upto`.
     unreadable_journals: Mutex<Vec<Unreadable>>,
@@ -257,7 +270,11 @@ impl Store {
         log.enforce_order(position.index());
         found.finish(!cluster.is_empty())?;
         let data = dir.join("data");
-        let data = Data::open(&data, opts.open_files, log.indirect().clone()).map_err(at(&data))?;
+        let mut data =
+            Data::open(&data, opts.open_files, log.indirect().clone()).map_err(at(&data))?;
+        if let Some(journal) = found.undo.take() {
+            data.set_old_copy(undo::OldCopy::new(dir, journal).map_err(at(dir))?);
+        }
         // On FFS a start may have restored the copy itself, so no replay would remove its draft.
         (0..=u8::MAX).for_each(|subdir| drop(data.remove_new_copy(subdir)));
         // A resync overwrites the files, so it keeps no indirect write in place for apply.
@@ -275,7 +292,7 @@ impl Store {
             Err(e) => log_warn!(e, "metadata: cannot read the list of removed files"),
         }
         let tail = log.recovered().last.filter(|_| !unreadable.is_empty());
-        Ok(Store {
+        let store = Store {
             dir: dir.to_owned(),
             identity: found.identity,
             cluster_version: AtomicU16::new(cached.cluster_version),
@@ -295,12 +312,14 @@ impl Store {
             holes: holes::Holes::default(),
             checkpoints: AtomicU64::new(0),
             resync: Mutex::new(found.resync),
+            marker_lock: Mutex::default(),
             source_lags: AtomicBool::new(false),
             damage: DamageMap::default(),
             rejoin_id: found.rejoin_id,
             lost_peers: Mutex::new(found.lost_peers),
             is_expelled: recover::load_or_clear_expulsion(dir).map_err(at(dir))?,
             map_size: opts.map_size,
+            log_options: opts.log.clone(),
             alarm: Mutex::default(),
             unreadable_journals: Mutex::new(unreadable),
             lost_copies_upto: tail.map_or(0, |id| id.index),
@@ -308,7 +327,11 @@ impl Store {
             history: OnceLock::new(),
             _registration: registration,
             _lock: lock,
-        })
+        };
+        if store.old_copy().exists() {
+            store.note_role(&store.meta);
+        }
+        Ok(store)
     }
 
     /// Durably marks this directory as a clone, so that raftd refuses to open it again.
@@ -319,13 +342,11 @@ impl Store {
     /// Returns a number for this run of raftd that is higher than all earlier ones, and records it
     /// durably.  It distinguishes the node's new session from its older ones.
     pub fn next_incarnation(&self) -> io::Result<u64> {
-        let last: u64 = match file::read_optional(&self.dir.join(INCARNATION_FILE))? {
-            Some(text) => text.trim().parse().map_err(io::Error::other)?,
-            None => 0,
-        };
+        let last = last_incarnation(&self.dir)?;
         // Use the clock too: a restored copy of the directory does not know of later runs.
         let now = unix_time().as_secs();
         let incarnation = now.max(last) + 1;
+        self.old_copy().note_incarnation(incarnation)?;
         let text = format!("{incarnation}\n");
         file::replace_small(&self.dir, INCARNATION_FILE, text.as_bytes())?;
         Ok(incarnation)
@@ -408,9 +429,7 @@ impl Store {
         if format > identity.format {
             StoreIdentity { format, ..identity }.save(&self.dir)?;
         }
-        if !self.is_witness() && !self.is_resyncing() {
-            self.log.indirect().allow();
-        }
+        self.allow_indirect_writes();
         Ok(())
     }
 
@@ -454,37 +473,6 @@ impl Store {
         &self.queues
     }
 
-    /// Whether this run copies the state of a peer.  It then applies nothing and serves no reads.
-    pub fn is_resyncing(&self) -> bool {
-        *self.resync.lock() == Some(Resync::Begun)
-    }
-
-    /// Whether the peer from which this node resyncs has an older state than this node, and so may
-    /// need this node's log to catch up.  This node then accepts log entries despite the resync.
-    pub fn source_lags(&self) -> bool {
-        self.source_lags.load(Ordering::SeqCst)
-    }
-
-    /// Sets `source_lags`, except on a node that has lost its log and vote.
-    pub fn set_source_lags(&self, lags: bool) {
-        let lags = lags && matches!(quarantine::load(&self.dir), Ok(None));
-        self.source_lags.store(lags, Ordering::SeqCst);
-    }
-
-    /// After a copy of a peer's state: the highest entry whose effects the copied file data may
-    /// contain.  0 once a checkpoint has reached that entry.
-    pub fn resync_upto(&self) -> u64 {
-        match *self.resync.lock() {
-            Some(Resync::Upto(upto)) => upto,
-            _ => 0,
-        }
-    }
-
-    /// Durably schedules a resync, a copy of a peer's state, for the next start.
-    pub fn begin_resync(&self) -> io::Result<()> {
-        Resync::Begun.mark(&self.dir)
-    }
-
     /// Ends raftd because it cannot continue after `e`.  A resync repairs local damage, but not a
     /// record that is inconsistent on all nodes.
     pub fn exit_on_error(&self, e: MetaError, what: &str) -> ! {
@@ -499,34 +487,6 @@ impl Store {
         } else {
             self.restart_to_resync()
         }
-    }
-
-    /// Restarts raftd to replace damaged metadata with a peer's.
-    pub fn restart_to_resync(&self) -> ! {
-        if let Err(e) = self.begin_resync() {
-            exit::without_marker(e, "resync");
-        }
-        exit::restart()
-    }
-
-    /// Creates the empty database that receives a peer's metadata during a resync.
-    pub fn new_meta(&self) -> Result<Meta, MetaError> {
-        Meta::open(&resync::new_meta(&self.dir)?, self.map_size)
-    }
-
-    /// Loads the record of what earlier resyncs have done to the backing files.
-    pub fn resync_history(&self) -> io::Result<ResyncHistory> {
-        ResyncHistory::load(&self.dir)
-    }
-
-    /// Durably ends a resync, with file data as of at most entry `upto`.  Takes effect at restart.
-    pub fn end_resync(&self, upto: u64) -> io::Result<()> {
-        Resync::Complete(upto).mark(&self.dir)
-    }
-
-    /// Durably schedules a forced recovery without `lost_peers` for the next start.
-    pub fn force_single_node(&self, lost_peers: &[(NodeId, StoreId)]) -> io::Result<()> {
-        recover::save(&self.dir, lost_peers)
     }
 
     /// The peers that a pending forced recovery excludes.  None if there is no such recovery.
@@ -574,18 +534,6 @@ impl Store {
         if position.index() >= Some(self.lost_copies_upto) {
             let journals = std::mem::take(&mut *self.unreadable_journals.lock());
             journals.iter().for_each(|one| one.remove(&self.dir));
-        }
-    }
-
-    /// Removes the marker of a resync, once the checkpoint has caught up with the copied file data.
-    fn finish_resync_at(&self, position: &Position) {
-        let upto = self.resync_upto();
-        if upto > 0 && position.index() >= Some(upto) {
-            match resync::end(&self.dir) {
-                Ok(()) => *self.resync.lock() = None,
-                // The next checkpoint tries again.
-                Err(e) => log_warn!(e, "resync: cannot remove the marker"),
-            }
         }
     }
 

@@ -30,6 +30,7 @@ use super::datadir::{quarantine, recover};
 use super::error::damaged_parts;
 use super::log_store::LogStore;
 use super::position::Position;
+use super::undo::{self, Journal};
 use super::{StoreError, StoreOptions, at, salvage};
 use crate::env::file::sync_dir;
 use crate::fs;
@@ -44,6 +45,8 @@ pub(super) struct Markers {
     pub identity: StoreIdentity,
     pub known_peers: KnownPeers,
     pub resync: Option<Resync>,
+    /// The journal of the old copy, if the resync keeps one.
+    pub undo: Option<Journal>,
     /// The peers that a pending forced recovery excludes.
     pub lost_peers: Option<Vec<(NodeId, StoreId)>>,
     /// The store ID with which this node will rejoin.
@@ -67,10 +70,11 @@ impl Markers {
         sync_dir(dir).map_err(at(dir))?;
         salvage::finish(dir).map_err(at(dir))?;
         Data::create(&dir.join("data")).map_err(at(dir))?;
+        let undo = undo::directory::settle(dir).map_err(at(dir))?;
         let resync = match identity.node {
             // A join was interrupted before the node got its ID.
             NodeId(0) => resync::end(dir).map(|()| None),
-            _ => Resync::of(dir),
+            _ => Resync::of(dir, undo.is_some()),
         };
         let resync = resync.map_err(at(dir))?;
         let mut rejoin_id = quarantine::load(dir).map_err(at(&dir.join("forgot")))?;
@@ -93,6 +97,7 @@ impl Markers {
             dir: dir.to_owned(),
             identity,
             resync,
+            undo,
         })
     }
 
@@ -120,6 +125,10 @@ impl Markers {
         log_warnx!("{cause}");
         let store = quarantine::begin(&self.dir).map_err(at(&self.dir))?;
         Resync::Begun.mark(&self.dir).map_err(at(&self.dir))?;
+        if self.undo.take().is_some() {
+            // The damaged parts may be those of the old copy, and the node gets another identity.
+            undo::directory::settle(&self.dir).map_err(at(&self.dir))?;
+        }
         for part in damaged_parts(cause) {
             quarantine::set_aside(&self.dir, part).map_err(at(&self.dir))?;
             if *part == "meta" {

@@ -43,7 +43,10 @@ impl Data {
         // Counting the journal too makes this node report its capacity before the disk is full.
         let blocks = bytes.chunks(BLOCK as usize).filter(|block| has_data(block));
         let size = blocks.count() as u64 * BLOCK;
-        self.account_write(size + inodes::protect_bytes(&self.dir, size))?;
+        let needed = size + inodes::protect_bytes(&self.dir, size);
+        self.old_copy.keep(self, ino, 0..u64::MAX, needed)?;
+        self.keep_tail(checksum_file(ino), u64::MAX)?;
+        self.account_write(needed)?;
         let _name = self
             .new_copies
             .get(usize::from(dir_of(ino)))

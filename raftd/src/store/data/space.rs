@@ -45,7 +45,7 @@ impl Data {
     }
 
     /// The bytes that a backing file takes on the disk.
-    pub(in crate::store) fn allocated(&self, ino: InodeNo) -> io::Result<u64> {
+    pub fn allocated(&self, ino: InodeNo) -> io::Result<u64> {
         Ok(fs::metadata(self.path(ino))?.blocks().saturating_mul(512))
     }
 
@@ -91,7 +91,7 @@ impl Data {
 
     /// Whether apply may take `bytes` of the disk.  With copy-on-write, forces a file system commit
     /// before it says no, because the free space may be outdated.
-    pub(super) fn has_space(&self, bytes: u64) -> io::Result<bool> {
+    pub(in crate::store) fn has_space(&self, bytes: u64) -> io::Result<bool> {
         if self.is_cow() && self.free_space()? < bytes {
             self.update_count(cow::commit);
         }

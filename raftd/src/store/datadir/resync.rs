@@ -26,7 +26,8 @@
 //! differs between `meta` and `meta.new`, and those that an earlier attempt may have changed
 //! (resync_history.rs).
 //! The finished copy resembles the state after a crash: metadata as of one entry, and file data as
-//! of that or later ones.  Replaying the log makes them consistent.
+//! of that or later ones.  Replaying the log makes them consistent.  Until then, ../undo/ keeps
+//! the former state.
 
 use super::resync_history;
 use crate::env::file::fs::{self, remove_dir_all, remove_file, rename};
@@ -39,6 +40,7 @@ use std::{fmt, io};
 const MARK: &str = "resync";
 const META: &str = "meta";
 const META_NEW: &str = "meta.new";
+pub(in crate::store) const KEPT_META: &str = "meta.kept";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Resync {
@@ -77,11 +79,12 @@ impl Resync {
     }
 
     /// Reads the marker, if there is one.  If the copy is complete, also installs the new metadata.
-    pub fn of(dir: &Path) -> io::Result<Option<Resync>> {
+    /// `has_old_copy` means that the former ones must be kept (../undo/).
+    pub fn of(dir: &Path, has_old_copy: bool) -> io::Result<Option<Resync>> {
         let found = Resync::load(dir)?;
         match found {
             Some(Resync::Complete(upto)) => {
-                replace_meta(dir)?;
+                replace_meta(dir, has_old_copy)?;
                 resync_history::reset(dir, upto)?;
             }
             // A crash in `end`, a salvage or an older release may have left the history.
@@ -119,10 +122,19 @@ pub(crate) fn new_meta(dir: &Path) -> io::Result<PathBuf> {
     Ok(new)
 }
 
+/// Removes the peer's metadata, when the resync is abandoned.
+pub(crate) fn remove_new_meta(dir: &Path) -> io::Result<()> {
+    ignore_missing(remove_dir_all(dir.join(META_NEW)))
+}
+
 /// Replaces `meta` by `meta.new`.  Safe to repeat after a crash.
-fn replace_meta(dir: &Path) -> io::Result<()> {
+fn replace_meta(dir: &Path, has_old_copy: bool) -> io::Result<()> {
     let new = dir.join(META_NEW);
     if new.exists() {
+        // After an earlier resync that was not finished, the old copy has its database already.
+        if has_old_copy && !dir.join(KEPT_META).try_exists()? {
+            rename(dir.join(META), dir.join(KEPT_META))?;
+        }
         ignore_missing(remove_dir_all(dir.join(META)))?;
         rename(&new, dir.join(META))?;
         sync_dir(dir)?;
@@ -151,16 +163,16 @@ mod tests {
                 scope.spawn(|| (0..10).for_each(|_| Resync::Begun.mark(&dir).unwrap()));
             }
         });
-        assert_eq!(Resync::of(&dir).unwrap(), Some(Resync::Begun));
+        assert_eq!(Resync::of(&dir, false).unwrap(), Some(Resync::Begun));
         remove_dir_all(dir).unwrap();
     }
 
     #[test]
     fn an_interrupted_install_is_completed() {
         let dir = crate::store::test_dir("resync");
-        assert_eq!(Resync::of(&dir).unwrap(), None);
+        assert_eq!(Resync::of(&dir, false).unwrap(), None);
         Resync::Begun.mark(&dir).unwrap();
-        assert_eq!(Resync::of(&dir).unwrap(), Some(Resync::Begun));
+        assert_eq!(Resync::of(&dir, false).unwrap(), Some(Resync::Begun));
         fs::create_dir(dir.join(META)).unwrap();
         for steps in 0..3 {
             let new = new_meta(&dir).unwrap();
@@ -174,17 +186,17 @@ mod tests {
                 rename(&new, dir.join(META)).unwrap();
             }
             for _ in 0..2 {
-                assert_eq!(Resync::of(&dir).unwrap(), Some(Resync::Complete(7)));
+                assert_eq!(Resync::of(&dir, false).unwrap(), Some(Resync::Complete(7)));
             }
             end(&dir).unwrap();
-            assert_eq!(Resync::of(&dir).unwrap(), None);
+            assert_eq!(Resync::of(&dir, false).unwrap(), None);
             let found = fs::read_to_string(dir.join(META).join("data"));
             assert_eq!(found.unwrap(), text);
             assert!(!new.exists());
         }
         for bad in ["", "begun", "whole\n", "upto x\n"] {
             fs::write(dir.join(MARK), bad).unwrap();
-            assert!(Resync::of(&dir).is_err());
+            assert!(Resync::of(&dir, false).is_err());
         }
         remove_dir_all(dir).unwrap();
     }

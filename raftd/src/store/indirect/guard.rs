@@ -26,6 +26,7 @@ use crate::util::ignore_missing;
 use common::fs::{BLOCK, InodeNo};
 use std::io;
 use std::ops::Range;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -219,11 +220,26 @@ impl FileGuard<'_> {
         if self.indirect.has_ranges(self.ino) {
             self.cut(&File::options().read(true).write(true).open(&path)?, 0)?;
         }
+        self.forget_name();
+        fs::remove_file(path)
+    }
+
+    /// Like `unlink`, but the file stays intact under the name `to`.
+    pub fn rename(&self, to: &Path) -> io::Result<()> {
+        let path = self.indirect.path(self.ino);
+        if self.indirect.has_ranges(self.ino) {
+            self.save_ranges(&File::open(&path)?, 0..u64::MAX)?;
+        }
+        self.forget_name();
+        fs::rename(path, to)
+    }
+
+    /// Notes that the name of the backing file is no longer durable.
+    fn forget_name(&self) {
         if let Some(marked) = self.indirect.state.lock().marked.get_mut(&self.ino) {
             marked.is_durable = false;
             marked.ticket = None;
         }
-        fs::remove_file(path)
     }
 
     /// Starts the cleanup of a file to which the log has written payloads, by forgetting their

@@ -25,6 +25,7 @@
 //!         |                   recent: decoded, payload in memory ....
 //! ```
 
+mod copy;
 mod index;
 mod order;
 mod reader;

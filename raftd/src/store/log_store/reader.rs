@@ -48,15 +48,18 @@ pub struct LogReader {
 impl LogShared {
     /// Reads the command of a committed entry.  May block on the disk.
     pub(super) fn command(&self, index: u64) -> io::Result<Command> {
-        let (disk_reads, cached) = self.lock().take(index..index + 1, usize::MAX);
-        let mut entries = read(&disk_reads, usize::MAX)?.into_iter().chain(cached);
-        match entries
-            .find(|entry| entry.log_id.index == index)
-            .map(|entry| entry.payload)
-        {
-            Some(EntryPayload::Normal(command)) => Ok(command),
+        match self.entry(index)?.payload {
+            EntryPayload::Normal(command) => Ok(command),
             _ => Err(invalid(format!("entry {index} is missing"))),
         }
+    }
+
+    /// Reads one entry.  May block on the disk.
+    pub(super) fn entry(&self, index: u64) -> io::Result<Entry> {
+        let (disk_reads, cached) = self.lock().take(index..index + 1, usize::MAX);
+        let mut entries = read(&disk_reads, usize::MAX)?.into_iter().chain(cached);
+        let found = entries.find(|entry| entry.log_id.index == index);
+        found.ok_or_else(|| invalid(format!("entry {index} is missing")))
     }
 
     /// Reads entries from the disk and the cache.  `budget` limits each part in bytes.

@@ -16,22 +16,19 @@
 //! Purged entries are included while their segment exists: a database that is older than the log
 //! may need them.
 
-use super::{LogOptions, LogStore, decode, encode, payload};
-use crate::env::file::fs::{File, read_dir, remove_file};
-use crate::env::file::{FileExt, inodes, sync_dir};
-use crate::store::indirect::{IndirectRange, IndirectWrites, MARK};
+use super::copy::{copy_marks, create};
+use super::{LogOptions, decode, payload};
+use crate::env::file::FileExt;
+use crate::env::file::fs::{File, remove_file};
+use crate::store::indirect::{IndirectRange, IndirectWrites};
 use crate::store::types::{Entry, EntryPayload, LogId, Vote};
 use crate::store::wal::scan::{ScanItem, body_offset, scan};
-use crate::store::wal::{Kind, Record, SegmentId};
+use crate::store::wal::{Kind, SegmentId};
 use crate::util::invalid;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, mpsc};
-use std::time::Duration;
-
-/// The most bytes that are queued in memory while a new log is written.
-const QUEUE_MAX: usize = 16 << 20;
+use std::sync::Arc;
 
 /// Where the payload of an entry is.
 struct PayloadPos {
@@ -233,46 +230,14 @@ impl DamagedLog {
         vote: Vote,
         (purged, last): (Option<LogId>, Option<LogId>),
     ) -> io::Result<()> {
-        let log = LogStore::open_with(dir, opts)?;
-        let flush = || {
-            let (sender, receiver) = mpsc::channel();
-            let mut record = Record::new(Kind::Vote, 0, encode(&vote)?);
-            record.done = Some(Box::new(move |result| drop(sender.send(result))));
-            log.wal.push(vec![record])?;
-            // Fail on a full disk: the log would wait for space that nothing frees.
-            loop {
-                match receiver.recv_timeout(Duration::from_secs(1)) {
-                    Ok(result) => return result,
-                    Err(_) if log.stats().stalled => return Err(io::ErrorKind::StorageFull.into()),
-                    Err(mpsc::RecvTimeoutError::Timeout) => {}
-                    Err(e) => return Err(io::Error::other(e)),
-                }
-            }
-        };
-        if let Some(id) = purged {
-            log.shared.purge(&log.wal, id)?;
-        }
-        let next = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
-        for index in next(purged)..next(last) {
-            let entries = vec![self.entry(index)?];
-            log.shared.append(&log.wal, entries, Box::new(drop))?;
-            if log.queued_bytes() > QUEUE_MAX {
-                flush()?;
-            }
-        }
-        log.wal.set_committed(encode(&last)?);
-        flush()
+        create(dir, opts, vote, (purged, last), last, |index| {
+            self.entry(index)
+        })
     }
 
     /// Copies to the log in `dir` the marker files which say that a backing file may be longer than
     /// its inode, because the log has written payloads to it.
     pub fn copy_marks(&self, dir: &Path) -> io::Result<()> {
-        for entry in read_dir(&self.dir)? {
-            let name = entry?.file_name();
-            if name.to_string_lossy().starts_with(MARK) {
-                inodes::create(&dir.join(name), 0o600)?;
-            }
-        }
-        sync_dir(dir)
+        copy_marks(&self.dir, dir)
     }
 }

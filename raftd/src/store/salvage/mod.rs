@@ -50,7 +50,7 @@ use super::datadir::resync_history;
 use super::datadir::{quarantine, recover};
 use super::log_store::remains::DamagedLog;
 use super::types::{self, LogId, StoredMembership, Vote};
-use super::{StoreError, StoreOptions, at, checkpoint};
+use super::{StoreError, StoreOptions, at, checkpoint, undo};
 use crate::env::clock::unix_time;
 use crate::env::file::inodes::{self, Unreadable};
 use crate::fs::fsck::{self, Notes, Subject};
@@ -67,6 +67,10 @@ use std::path::Path;
 
 /// Indexes skipped if later entries may have existed: they are fencing tokens, and must not repeat.
 const SKIP: u64 = 1 << 32;
+
+/// The report of a dry run, which cannot restore the old copy of a resync (../undo/).
+const OLD_COPY: &str = "resync: unfinished: a salvage or a recovery continues from the copy \
+                        from before it, which dfsctl -D can read\n";
 
 /// The index after `id`, or 0 for None.
 fn next(id: Option<LogId>) -> u64 {
@@ -119,6 +123,13 @@ pub fn run(dir: &Path, cluster: Option<&str>, opts: &StoreOptions) -> Result<Str
     if let Some(report) = install::resume(dir).map_err(at(dir))? {
         return Ok(report);
     }
+    Data::create(&dir.join("data")).map_err(at(dir))?;
+    if let Some(journal) = undo::directory::find(dir, true).map_err(at(dir))? {
+        if cluster.is_none() {
+            return Ok(OLD_COPY.into());
+        }
+        undo::directory::restore(dir, journal).map_err(at(dir))?;
+    }
     let stage = Stage::new(dir).map_err(at(dir))?;
     let report = build(dir, &identity, &stage, &unreadable, cluster.is_some(), opts);
     let done = match &report {
@@ -143,7 +154,6 @@ fn build(
     opts: &StoreOptions,
 ) -> Result<String, StoreError> {
     let files = dir.join("data");
-    Data::create(&files).map_err(at(&files))?;
     let (log_name, log) = read_log(dir)?;
     let database = Database::choose(dir, &log).map_err(at(dir))?;
     if may_write {

@@ -18,6 +18,8 @@
 //! (overlay.rs).  That cannot spoil the node, so it includes the entries that are not known to be
 //! committed.  After a crash those often have the last acknowledged writes.
 //!
+//! During a resync this is the old copy, if the node has kept one (../undo/).
+//!
 //! A database that is damaged or of format 1 cannot be read in place.  It is copied to the staging
 //! directory of a salvage and repaired there, as in a dry run.  That fails if the data directory is
 //! read-only or full; a copy of it on another disk can then be exported.
@@ -34,11 +36,11 @@ use crate::env::file::{Disk, Flock, inodes};
 use crate::fs::fsck::{self, Notes, Subject};
 use crate::fs::{Change, DataOp, dirent};
 use crate::meta::{MAP_SIZE, Meta, migrate};
-use crate::store::StoreError;
 use crate::store::checksum::ChecksumTable;
 use crate::store::data::Data;
 use crate::store::datadir::identity::{self, FIRST_COMPLETE_FORMAT, IDENTITY, LOCK};
 use crate::store::log_store::remains::DamagedLog;
+use crate::store::{StoreError, undo};
 use common::fs::{InodeNo, NodeId};
 use common::log::reason;
 use std::collections::HashSet;
@@ -79,9 +81,19 @@ impl OfflineStore {
         install::check_finished(dir)?;
         let mut losses = check_journals(dir, keep_going)?;
         let may_lack_copies = !losses.is_empty();
-        let (log_name, log) = read_log(dir)?;
+        let old_copy = undo::directory::find(dir, false)?;
+        let [old_meta, old_log] = undo::directory::parts(dir);
+        let (log_name, log) = match old_copy {
+            Some(_) => (
+                old_log,
+                DamagedLog::read(&dir.join(old_log), &dir.join("data"), 0)?,
+            ),
+            None => read_log(dir)?,
+        };
         let mut scratch = Scratch { dir, stage: None };
-        let database = if format < FIRST_COMPLETE_FORMAT && scratch.convert()? {
+        let database = if old_copy.is_some() {
+            Database::choose_among(dir, &[old_meta], &log)?
+        } else if format < FIRST_COMPLETE_FORMAT && scratch.convert()? {
             Database::choose_among(dir, &[STAGED_META], &log)?
         } else {
             Database::choose(dir, &log)?
@@ -107,10 +119,16 @@ impl OfflineStore {
         // `dir` stands in for a lost data/, because it has no backing files either.
         let files = Some(dir.join("data")).filter(|files| !keep_going || files.exists());
         let data = Data::open(files.as_deref().unwrap_or(dir), 0, log.indirect.clone());
-        let data = data.map_err(|e| format!("data: {}", reason(&e)))?;
+        let mut data = data.map_err(|e| format!("data: {}", reason(&e)))?;
+        let is_old_copy = old_copy
+            .map(|journal| data.show_old_copy(journal))
+            .is_some();
         let mut salvage = Salvage::new(dir, &meta, &data, &log, &database, last);
+        if is_old_copy {
+            salvage.resynced = 0;
+        }
         let ahead_upto = salvage.resynced;
-        let is_mixed = last_resynced_index(dir) >= next(last).max(1);
+        let is_mixed = !is_old_copy && last_resynced_index(dir) >= next(last).max(1);
         let is_lossy = is_mixed || !salvage.is_complete;
         if is_lossy && !keep_going {
             let cause = if salvage.is_complete {
