@@ -15,7 +15,7 @@
 //! Counts the rare paths that raftd takes, from its log and its metrics, and keeps the log
 //! events that the checkers need.
 
-use crate::{report, time};
+use crate::{recoverable, report, time};
 use common::ctl::member::APPLY_STOPPED;
 use common::fs::NodeId;
 use raftd::metrics;
@@ -37,6 +37,12 @@ const PATHS: &[(&str, &str)] = &[
     ("purge up to", "log compaction"),
     ("database compacted", "database compaction"),
     ("resync: complete", "resync"),
+    ("the new copy is whole", "old copy replaced"),
+    (
+        "no room to keep the old copy: continuing",
+        "old copy given up",
+    ),
+    ("resync: abandoned", "old copy restored"),
     (": repaired", "block repair"),
     ("log or metadata are lost", "rejoin after damage"),
     ("presumed dead: releasing", "session eviction"),
@@ -131,6 +137,7 @@ pub fn lock_losses_since(host: usize, time: Duration) -> Vec<Duration> {
 }
 
 pub fn note_log_line(host: usize, line: &str) {
+    recoverable::note_log_line(host, line);
     if line.contains("loss of locks: reported") {
         LOCK_LOSSES.lock().unwrap().push(LockLoss {
             host,

@@ -25,6 +25,7 @@
 //! | `workload`, `check` | the operations of users; the checkers of their histories |
 //! | `client`, `ctl` | the protocols of fused and dfsctl |
 //! | `host`, `digests`, `tuning` | a machine with its dfsd; the divergence check; raftd's sizes |
+//! | `recoverable` | checks that a node in a resync has a whole copy |
 //! | `kernel` | threads, clocks, network and disks |
 //! | `report`, `coverage`, `random`, `time` | the trace and the counts; the generator; true time |
 //! | `intercept` | diverts the calls |
@@ -45,6 +46,7 @@ mod host;
 mod intercept;
 mod kernel;
 mod random;
+mod recoverable;
 mod runner;
 mod scenario;
 mod time;
@@ -144,6 +146,7 @@ fn simulate(seed: u64, (name, scenario): Scenario) -> ! {
     overrides.install();
 
     digests::start();
+    recoverable::start();
     scenario();
     digests::compare();
     coverage::collect();

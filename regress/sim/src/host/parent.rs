@@ -17,7 +17,7 @@
 use super::{Fatal, Host, State};
 use crate::kernel::process::{self, Death};
 use crate::kernel::{self, HARNESS, Pid, disk};
-use crate::{digests, random, report};
+use crate::{digests, random, recoverable, report};
 use common::conf::{Conf, MountId, Secret};
 use common::ctl::CtlResult;
 use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
@@ -173,6 +173,7 @@ impl Parent {
     fn start_raftd(&mut self, host: usize) -> (Pid, ImsgReader<RaftdToParent>) {
         let (ours, theirs) = socketpair().expect("socketpair");
         let dir = disk::remount(host);
+        recoverable::note_start(host);
         let pid = process::spawn(host, theirs, move |fd| raftd_main(host, fd, &dir));
         let mut channel = Imsgbuf::new(ours, PARENT_FRAME_MAX);
         channel.allow_fdpass();

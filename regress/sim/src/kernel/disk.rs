@@ -385,11 +385,11 @@ fn delay_if_slow(data_dir: u8) {
 pub(super) fn dispatch(call: FileCall<'_>, real: Real<'_>) -> Outcome {
     use FileCall::*;
     let fd = match call {
-        _ if with(|k| k.me().pid) == HARNESS => return real(),
         FileCall::Space { total, free } => {
             (*total, *free) = with(|k| (k.disk().space.total(), k.disk().space.free()));
             return Ok(0);
         }
+        _ if with(|k| k.me().pid) == HARNESS => return real(),
         Open(path, flags) => return with(|k| k.open(path, flags, real)),
         MakeDir(_) | Remove(_) | Rename(..) => {
             sched::preempt();
@@ -429,6 +429,11 @@ pub fn remount(host: usize) -> PathBuf {
             .expect("data directory");
     });
     new
+}
+
+/// The present path of the data directory.
+pub fn root(host: usize) -> PathBuf {
+    with(|k| k.disks[host].root.clone())
 }
 
 pub fn lose_power(host: usize) {

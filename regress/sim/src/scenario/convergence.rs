@@ -109,6 +109,7 @@ impl Cluster {
     pub fn check_fatals(&self) {
         for node in self.select(|_| true) {
             self.check_apply(&node);
+            self.check_old_copy(&node);
             let report = coverage::damage_report(node.index());
             if let Some(line) = report.filter(|_| !node.state().had_damage) {
                 fail!("damage without a fault: host {}: {line}", node.index());

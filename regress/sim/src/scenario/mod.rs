@@ -25,6 +25,7 @@
 //! | `liveness` | checks that a healthy majority serves while faults are active |
 //! | `convergence` | checks the cluster after all faults are healed |
 //! | `space` | sets limits; checks that space stops no node, and comes back |
+//! | `old_copy` | judges what a resync has done to a node's copy; follows the remedy of a learner |
 //! | `named` | scripted regression tests |
 
 mod cluster;
@@ -36,6 +37,7 @@ mod liveness;
 mod membership;
 pub mod named;
 mod node;
+mod old_copy;
 mod operator;
 mod schedule;
 mod space;

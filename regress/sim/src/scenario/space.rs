@@ -20,7 +20,7 @@ use crate::intercept::Space;
 use crate::kernel::disk;
 use crate::random::{pick, range};
 use crate::report::count;
-use crate::{coverage, digests};
+use crate::{coverage, digests, recoverable};
 use common::ctl::CtlReq;
 use raftd::env::tuning::scaled;
 use raftd::fs::superblock;
@@ -71,7 +71,7 @@ impl Cluster {
         if was_uncounted && coverage::has_lacked_space(host) {
             self.match_largest_disk(node);
         }
-        let is_explained = was_uncounted || state.had_io_error;
+        let is_explained = was_uncounted || state.had_io_error || recoverable::has_waited(host);
         if let Some(line) = coverage::apply_stop(host).filter(|_| !is_explained) {
             self.trace_status();
             fail!("space: host {host}: {line}");

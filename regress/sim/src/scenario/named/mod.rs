@@ -38,6 +38,7 @@ mod leadership;
 mod locks;
 mod members;
 mod mounts;
+mod old_copy;
 mod queues;
 mod read_leases;
 mod resync;
@@ -76,6 +77,7 @@ pub fn all() -> Vec<Scenario> {
         indirect::SCENARIOS,
         queues::SCENARIOS,
         resync::SCENARIOS,
+        old_copy::SCENARIOS,
         snapshots::SCENARIOS,
         writeback::SCENARIOS,
     ];
