@@ -82,6 +82,7 @@ mod holes;
 pub mod indirect;
 pub mod limits;
 pub mod log_store;
+mod old_copy;
 mod open;
 pub mod pause;
 pub mod position;

@@ -30,8 +30,8 @@ use super::datadir::{quarantine, recover};
 use super::error::damaged_parts;
 use super::log_store::LogStore;
 use super::position::Position;
-use super::undo::{self, Journal};
-use super::{StoreError, StoreOptions, at, salvage};
+use super::undo::Journal;
+use super::{StoreError, StoreOptions, at, old_copy, salvage};
 use crate::env::file::sync_dir;
 use crate::fs;
 use crate::meta::{Meta, MetaError};
@@ -70,7 +70,7 @@ impl Markers {
         sync_dir(dir).map_err(at(dir))?;
         salvage::finish(dir).map_err(at(dir))?;
         Data::create(&dir.join("data")).map_err(at(dir))?;
-        let undo = undo::directory::settle(dir).map_err(at(dir))?;
+        let undo = old_copy::settle(dir).map_err(at(dir))?;
         let resync = match identity.node {
             // A join was interrupted before the node got its ID.
             NodeId(0) => resync::end(dir).map(|()| None),
@@ -127,7 +127,7 @@ impl Markers {
         Resync::Begun.mark(&self.dir).map_err(at(&self.dir))?;
         if self.undo.take().is_some() {
             // The damaged parts may be those of the old copy, and the node gets another identity.
-            undo::directory::settle(&self.dir).map_err(at(&self.dir))?;
+            old_copy::settle(&self.dir).map_err(at(&self.dir))?;
         }
         for part in damaged_parts(cause) {
             quarantine::set_aside(&self.dir, part).map_err(at(&self.dir))?;

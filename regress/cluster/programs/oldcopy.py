@@ -42,10 +42,6 @@ MIB = 1 << 20
 TOP = f"{CLUSTER}/n1/mnt"
 DB = data(2)
 LARGE_DISK = 1024
-REMEDY = (
-    "free {} MB outside the data directory; "
-    "or, to go on without a whole copy until the resync ends, run rm {}"
-)
 
 # The present files, those of each snapshot, and each such pair that the cluster has had.
 tree = {}
@@ -120,6 +116,16 @@ def await_end():
     eventually(lambda: not marker(), "the resync does not end")
     names = (name for _, dirs, files in os.walk(DB) for name in dirs + files)
     same([name for name in names if ".kept" in name or name.startswith("resync.undo")], [])
+
+
+def no_room(node):
+    """The megabytes and the file that health on the node names for the waiting learner."""
+    return remedy(
+        node,
+        "resync",
+        "free {} MB outside the data directory; "
+        "or, to go on without a whole copy until the resync ends, run rm {}",
+    )
 
 
 def free_mib():
@@ -238,11 +244,11 @@ def run():
     print("without room it keeps its copy, until it gets the space that health names")
     leave_free(100)
     ctl("start", 2)
-    remedy(2, "resync", REMEDY)
+    no_room(2)
     kill_and_save("waiting")
     ctl("slow", 8, 2)
     ctl("start", 2)
-    needed, _ = remedy(1, "resync", REMEDY)
+    needed, _ = no_room(1)
     leave_free(free_mib() + int(needed))
     eventually(lambda: os.path.getsize(f"{DB}/resync.undo") > 2 * MIB, "nothing overwritten")
     kill_and_save("fetching")
@@ -272,7 +278,7 @@ def run():
     load("waiting")
     leave_free(100)
     ctl("start", 2)
-    _, path = remedy(2, "resync", REMEDY)
+    _, path = no_room(2)
     shell(2, f"rm {path}")
     await_end()
     same(online(), len(history) - 1)

@@ -15,7 +15,7 @@
 //! Counts the rare paths that raftd takes, from its log and its metrics, and keeps the log
 //! events that the checkers need.
 
-use crate::{recoverable, report, time};
+use crate::{report, time};
 use common::ctl::member::APPLY_STOPPED;
 use common::fs::NodeId;
 use raftd::metrics;
@@ -101,6 +101,14 @@ static APPLY_STOPS: Mutex<BTreeMap<usize, String>> = Mutex::new(BTreeMap::new())
 /// The hosts that have reported a full disk.
 static SHORTAGES: Mutex<BTreeSet<usize>> = Mutex::new(BTreeSet::new());
 
+/// The lines of each host about resyncs, until they are taken.
+static RESYNC_LINES: Mutex<BTreeMap<usize, Vec<String>>> = Mutex::new(BTreeMap::new());
+
+pub fn take_resync_lines(host: usize) -> Vec<String> {
+    let lines = RESYNC_LINES.lock().unwrap().remove(&host);
+    lines.unwrap_or_default()
+}
+
 pub fn has_lacked_space(host: usize) -> bool {
     SHORTAGES.lock().unwrap().contains(&host)
 }
@@ -137,7 +145,10 @@ pub fn lock_losses_since(host: usize, time: Duration) -> Vec<Duration> {
 }
 
 pub fn note_log_line(host: usize, line: &str) {
-    recoverable::note_log_line(host, line);
+    if line.contains("resync") {
+        let mut lines = RESYNC_LINES.lock().unwrap();
+        lines.entry(host).or_default().push(line.into());
+    }
     if line.contains("loss of locks: reported") {
         LOCK_LOSSES.lock().unwrap().push(LockLoss {
             host,

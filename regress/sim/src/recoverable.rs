@@ -19,6 +19,7 @@
 //! the state in which the node stopped, and later ones with its metadata must have its data too.
 //! scenario/old_copy.rs decides whether a fault or a lack of room excuses a violation.
 
+use crate::coverage::take_resync_lines;
 use crate::kernel::{disk, stamp};
 use crate::random::log_uniform;
 use crate::report::count;
@@ -73,8 +74,30 @@ fn checker() -> MutexGuard<'static, Checker> {
     CHECKER.lock().unwrap()
 }
 
+impl Host {
+    fn note_log_line(&mut self, line: &str) {
+        self.is_due |= line.contains("compacted: starting a resync");
+        if line.contains("no room to keep the old copy: continuing") {
+            self.had_no_room = true;
+            self.is_watched = false;
+        }
+        if line.contains("waiting for room") {
+            self.has_waited = true;
+            self.is_waiting = true;
+        }
+        let ends = ["continuing", "is whole", "abandoned"];
+        self.is_waiting &= !ends.iter().any(|text| line.contains(text));
+    }
+}
+
+/// Runs `f` on what is known of `host`, including its latest log lines.
 fn with_host<T>(host: usize, f: impl FnOnce(&mut Host) -> T) -> T {
-    f(checker().hosts.entry(host).or_default())
+    let mut checker = checker();
+    let known = checker.hosts.entry(host).or_default();
+    for line in take_resync_lines(host) {
+        known.note_log_line(&line);
+    }
+    f(known)
 }
 
 /// The violation of `host`, and whether it has given up an old copy for lack of room.
@@ -93,25 +116,6 @@ pub fn take_wait(host: usize) -> bool {
         it.is_watched &= !it.is_waiting;
         it.is_waiting
     })
-}
-
-pub fn note_log_line(host: usize, line: &str) {
-    if !line.contains("resync") {
-        return;
-    }
-    with_host(host, |it| {
-        it.is_due |= line.contains("compacted: starting a resync");
-        if line.contains("no room to keep the old copy: continuing") {
-            it.had_no_room = true;
-            it.is_watched = false;
-        }
-        if line.contains("waiting for room") {
-            it.has_waited = true;
-            it.is_waiting = true;
-        }
-        let ends = ["continuing", "is whole", "abandoned"];
-        it.is_waiting &= !ends.iter().any(|text| line.contains(text));
-    });
 }
 
 /// To be called before each start of raftd.

@@ -19,10 +19,19 @@ use crate::env::file::MetadataExt;
 use crate::env::file::fs;
 use crate::store::data_path::{checksum_file, retired_path};
 use crate::store::indirect::FileGuard;
-use crate::store::undo::{Journal, OldCopy};
+use crate::store::undo::{Journal, OldCopy, Room};
 use common::fs::InodeNo;
 use std::io;
 use std::ops::Range;
+
+impl Room for Data {
+    fn lacks(&self, bytes: u64, inodes: u64) -> io::Result<Option<u64>> {
+        if self.has_space(bytes)? && self.disk()?.inodes_free >= inodes {
+            return Ok(None);
+        }
+        Ok(Some(bytes.saturating_sub(self.free_space()?)))
+    }
+}
 
 impl Data {
     pub fn old_copy(&self) -> &OldCopy {
@@ -50,8 +59,8 @@ impl Data {
         self.old_copy.keep(self, ino, size..u64::MAX, 0)
     }
 
-    /// Saves what it loses to make `ino` a stale file of `size` bytes without checksums, so that
-    /// many such files share one sync.
+    /// Saves the checksums of a stale file and its bytes beyond `size`, which a resync is about to
+    /// drop, so that many such files share one sync.
     pub fn prepare_resync(&self, ino: InodeNo, size: u64) -> io::Result<()> {
         self.old_copy.prepare(self, ino, size..u64::MAX)?;
         self.old_copy.prepare(self, checksum_file(ino), 0..u64::MAX)

@@ -91,7 +91,7 @@ impl Data {
 
     /// Whether apply may take `bytes` of the disk.  With copy-on-write, forces a file system commit
     /// before it says no, because the free space may be outdated.
-    pub(in crate::store) fn has_space(&self, bytes: u64) -> io::Result<bool> {
+    pub(super) fn has_space(&self, bytes: u64) -> io::Result<bool> {
         if self.is_cow() && self.free_space()? < bytes {
             self.update_count(cow::commit);
         }

@@ -32,6 +32,7 @@
 use super::resync_history;
 use crate::env::file::fs::{self, remove_dir_all, remove_file, rename};
 use crate::env::file::{self, sync_dir};
+use crate::store::undo::files::KEPT_META;
 use crate::store::with_context;
 use crate::util::{ignore_missing, invalid};
 use std::path::{Path, PathBuf};
@@ -40,7 +41,6 @@ use std::{fmt, io};
 const MARK: &str = "resync";
 const META: &str = "meta";
 const META_NEW: &str = "meta.new";
-pub(in crate::store) const KEPT_META: &str = "meta.kept";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Resync {

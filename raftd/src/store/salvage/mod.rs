@@ -50,7 +50,7 @@ use super::datadir::resync_history;
 use super::datadir::{quarantine, recover};
 use super::log_store::remains::DamagedLog;
 use super::types::{self, LogId, StoredMembership, Vote};
-use super::{StoreError, StoreOptions, at, checkpoint, undo};
+use super::{StoreError, StoreOptions, at, checkpoint, old_copy};
 use crate::env::clock::unix_time;
 use crate::env::file::inodes::{self, Unreadable};
 use crate::fs::fsck::{self, Notes, Subject};
@@ -124,11 +124,11 @@ pub fn run(dir: &Path, cluster: Option<&str>, opts: &StoreOptions) -> Result<Str
         return Ok(report);
     }
     Data::create(&dir.join("data")).map_err(at(dir))?;
-    if let Some(journal) = undo::directory::find(dir, true).map_err(at(dir))? {
+    if let Some(journal) = old_copy::find(dir, true).map_err(at(dir))? {
         if cluster.is_none() {
             return Ok(OLD_COPY.into());
         }
-        undo::directory::restore(dir, journal).map_err(at(dir))?;
+        old_copy::restore(dir, journal).map_err(at(dir))?;
     }
     let stage = Stage::new(dir).map_err(at(dir))?;
     let report = build(dir, &identity, &stage, &unreadable, cluster.is_some(), opts);

@@ -40,7 +40,7 @@ use crate::store::checksum::ChecksumTable;
 use crate::store::data::Data;
 use crate::store::datadir::identity::{self, FIRST_COMPLETE_FORMAT, IDENTITY, LOCK};
 use crate::store::log_store::remains::DamagedLog;
-use crate::store::{StoreError, undo};
+use crate::store::{StoreError, old_copy};
 use common::fs::{InodeNo, NodeId};
 use common::log::reason;
 use std::collections::HashSet;
@@ -81,8 +81,8 @@ impl OfflineStore {
         install::check_finished(dir)?;
         let mut losses = check_journals(dir, keep_going)?;
         let may_lack_copies = !losses.is_empty();
-        let old_copy = undo::directory::find(dir, false)?;
-        let [old_meta, old_log] = undo::directory::parts(dir);
+        let old_copy = old_copy::find(dir, false)?;
+        let [old_meta, old_log] = old_copy::parts(dir);
         let (log_name, log) = match old_copy {
             Some(_) => (
                 old_log,

@@ -28,7 +28,7 @@
 //! The old copy consists of `meta.kept` or else `meta`, `wal.kept` or else `wal`, and the backing
 //! files as the journal shows them.  It is the state that the node had when it stopped, so a replay
 //! of its own log makes it consistent.  An offline export reads it as it is, and a forced recovery
-//! or a salvage first restores it (directory.rs).  These rules hold after any crash:
+//! or a salvage first restores it (../old_copy.rs).  These rules hold after any crash:
 //!
 //! 1. The journal is durable before the marker of the resync, and valid only with that marker.
 //! 2. A record is durable before its file changes.  `Data` ensures that for every change, and the
@@ -39,12 +39,11 @@
 //! If the disk lacks room, a voter gives up the old copy and goes on.  On a learner the change fails
 //! instead, until there is room or the administrator has removed the journal.
 
-pub(super) mod directory;
+pub(super) mod files;
 mod journal;
 
-pub(super) use self::journal::Journal;
+pub(super) use self::journal::{Journal, NAME};
 
-use super::data::Data;
 use super::log_store::{LogOptions, LogStore};
 use super::types::LogId;
 use crate::env::file::fs::{remove_dir_all, rename};
@@ -53,7 +52,7 @@ use crate::env::tuning::scaled;
 use crate::util::{Mutex, MutexGuard, ignore_missing, outer_path};
 use common::fs::InodeNo;
 use common::{log_info, log_warnx};
-use directory::{KEPT_LOG, KEPT_LOG_NEW};
+use files::{KEPT_LOG, KEPT_LOG_NEW};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -62,6 +61,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 /// The old copy leaves this many bytes and inodes of the disk to the log and the database.
 const MARGIN: u64 = 128 << 20;
 const MARGIN_INODES: u64 = 32;
+
+/// The free space of the disk.
+pub trait Room {
+    /// None if so many `bytes` and `inodes` are free.  Otherwise the bytes that are missing.
+    fn lacks(&self, bytes: u64, inodes: u64) -> io::Result<Option<u64>>;
+}
 
 /// The old copy of a running node.  By default there is none.
 #[derive(Default)]
@@ -88,15 +93,15 @@ struct State {
 }
 
 impl OldCopy {
-    /// Takes over the `journal` that `directory::settle` has returned.
+    /// Takes over the `journal` that `old_copy::settle` has returned.
     pub(super) fn new(dir: &Path, journal: Journal) -> io::Result<OldCopy> {
-        let (bytes, files) = directory::measure(dir)?;
+        let (bytes, count) = files::measure(dir)?;
         Ok(OldCopy {
             dir: dir.to_owned(),
             exists: true.into(),
             journal_bytes: journal.bytes().into(),
             other_bytes: bytes.into(),
-            files: files.into(),
+            files: count.into(),
             state: Mutex::new(State {
                 journal: Some(journal),
                 is_pinned: false,
@@ -119,7 +124,7 @@ impl OldCopy {
 
     /// The file by whose removal the administrator gives up the old copy.
     pub fn journal_path(&self) -> String {
-        outer_path(&self.dir.join(journal::NAME))
+        outer_path(&self.dir.join(NAME))
     }
 
     /// The bytes that must stay free, apart from the reserve of the disk.
@@ -180,12 +185,11 @@ impl OldCopy {
     }
 
     /// Fails unless the disk has room for `bytes` more, and for the margin.
-    fn check_room(&self, data: &Data, bytes: u64) -> io::Result<()> {
+    fn check_room(&self, disk: &impl Room, bytes: u64) -> io::Result<()> {
         let needed = bytes.saturating_add(OldCopy::margin());
-        if data.has_space(needed)? && data.disk()?.inodes_free >= MARGIN_INODES {
+        let Some(missing) = disk.lacks(needed, MARGIN_INODES)? else {
             return Ok(());
-        }
-        let missing = needed.saturating_sub(data.free_space()?);
+        };
         self.missing.store(missing.max(1), SeqCst);
         let text = "disk full: no room to keep the old copy";
         Err(io::Error::new(io::ErrorKind::StorageFull, text))
@@ -195,22 +199,22 @@ impl OldCopy {
     /// new space.  Durably saves what the change overwrites.
     pub(super) fn keep(
         &self,
-        data: &Data,
+        disk: &impl Room,
         ino: InodeNo,
         range: Range<u64>,
         bytes: u64,
     ) -> io::Result<()> {
         self.update(|journal| {
-            journal.save(ino, range, |bytes| self.check_room(data, bytes))?;
-            self.check_room(data, bytes)?;
+            journal.save(ino, range, |bytes| self.check_room(disk, bytes))?;
+            self.check_room(disk, bytes)?;
             self.missing.store(0, SeqCst);
             journal.sync()
         })
     }
 
     /// Saves a range that is about to change, so that many changes share one sync of the journal.
-    pub fn prepare(&self, data: &Data, ino: InodeNo, range: Range<u64>) -> io::Result<()> {
-        self.update(|journal| journal.save(ino, range, |bytes| self.check_room(data, bytes)))
+    pub fn prepare(&self, disk: &impl Room, ino: InodeNo, range: Range<u64>) -> io::Result<()> {
+        self.update(|journal| journal.save(ino, range, |bytes| self.check_room(disk, bytes)))
     }
 
     /// Runs `rename`, which retires a file and returns its space, if the old copy needs the file
@@ -240,7 +244,7 @@ impl OldCopy {
     /// Saves the entries of `log` after the old `checkpoint`, unless an earlier resync has done so.
     pub(super) fn keep_log(
         &self,
-        data: &Data,
+        disk: &impl Room,
         log: &LogStore,
         opts: &LogOptions,
         checkpoint: Option<LogId>,
@@ -249,7 +253,7 @@ impl OldCopy {
             let new = self.dir.join(KEPT_LOG_NEW);
             if !self.dir.join(KEPT_LOG).try_exists()? {
                 ignore_missing(remove_dir_all(&new))?;
-                self.check_room(data, 0)?;
+                self.check_room(disk, 0)?;
                 inodes::create_dir(&new)?;
                 log.copy_tail(&self.dir.join("wal"), &new, opts, checkpoint)?;
                 rename(&new, self.dir.join(KEPT_LOG))?;
@@ -268,18 +272,18 @@ impl OldCopy {
 
     /// Gives up the old copy if the administrator has removed its journal, or if it may and other
     /// uses of the disk need its space.  `is_full` means that one of them has just failed.
-    pub fn review(&self, data: &Data, is_full: bool) -> io::Result<()> {
+    pub fn review(&self, disk: &impl Room, is_full: bool) -> io::Result<()> {
         if !self.exists() {
             return Ok(());
         }
-        if !directory::has_journal(&self.dir)? {
+        if !files::has_journal(&self.dir)? {
             log_info!("resync: its journal was removed: continuing without the old copy");
             return self.remove();
         }
         if !self.is_expendable() || self.usage() == (0, 0) {
             return Ok(());
         }
-        self.update(|_| self.check_room(data, if is_full { u64::MAX } else { 0 }))
+        self.update(|_| self.check_room(disk, if is_full { u64::MAX } else { 0 }))
     }
 
     /// Removes the old copy, unless a forced recovery needs it.
@@ -291,14 +295,14 @@ impl OldCopy {
         if state.is_pinned || !self.exists() {
             return Ok(());
         }
-        directory::invalidate(&self.dir)?;
+        files::invalidate(&self.dir)?;
         state.journal = None;
         for count in [&self.journal_bytes, &self.other_bytes, &self.files] {
             count.store(0, SeqCst);
         }
         // Apply need not wait for the rest.
         drop(state);
-        directory::remove_remains(&self.dir)?;
+        files::remove_remains(&self.dir)?;
         self.exists.store(false, SeqCst);
         Ok(())
     }
@@ -307,7 +311,7 @@ impl OldCopy {
     /// the old copy stays until raftd exits.
     pub(super) fn pin(&self, schedule: impl FnOnce(bool) -> io::Result<()>) -> io::Result<()> {
         let mut state = self.state.lock();
-        let is_whole = state.journal.is_some() && directory::has_journal(&self.dir)?;
+        let is_whole = state.journal.is_some() && files::has_journal(&self.dir)?;
         schedule(is_whole)?;
         state.is_pinned = is_whole;
         Ok(())

@@ -12,37 +12,32 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Finds, removes and restores the old copy in a data directory.  Each step is safe to repeat.
+//! Finds the old copy of a resync (undo/) in a data directory, and restores it.  Each step is safe
+//! to repeat after a crash.
 
-use super::journal::{Journal, NAME};
-use crate::env::file::fs::{self, read_dir, remove_dir_all, remove_file, rename};
-use crate::env::file::{self, MetadataExt, inodes, sync_dir};
+use crate::env::file::fs::{remove_dir_all, remove_file, rename};
+use crate::env::file::{inodes, sync_dir};
 use crate::env::tuning::scaled;
 use crate::fs::snapshot::is_copy;
 use crate::store::data::Data;
 use crate::store::data_path::{RETIRED_SUFFIX, data_file, parse_name};
 use crate::store::datadir::baseline::Baseline;
-use crate::store::datadir::resync::{self, KEPT_META, Resync};
+use crate::store::datadir::resync::{self, Resync};
 use crate::store::datadir::{quarantine, recover};
 use crate::store::indirect::IndirectWrites;
+use crate::store::undo::files::{KEPT_LOG, KEPT_META, for_each_file, subdirectories};
+use crate::store::undo::files::{has_journal, invalidate, remove_remains};
+use crate::store::undo::{Journal, NAME};
 use crate::store::{last_incarnation, with_context};
 use crate::util::ignore_missing;
 use common::{log_warn, log_warnx};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-pub const KEPT_LOG: &str = "wal.kept";
-/// The kept log until it is complete.
-pub const KEPT_LOG_NEW: &str = "wal.kept.new";
 /// A rollback frees the journal in steps of this size.
 const RESTORE_BYTES: u64 = 64 << 20;
 /// The backing files that a rollback keeps open.
 const OPEN_FILES: usize = 16;
-
-/// Whether the journal exists.  Once `settle` has run, there is then an old copy.
-pub fn has_journal(dir: &Path) -> io::Result<bool> {
-    dir.join(NAME).try_exists()
-}
 
 /// The journal, if the directory has an old copy.  It has none if the resync has ended, if the
 /// node has lost its log, or if an earlier release has run, which changes files without saving them.
@@ -105,69 +100,6 @@ pub fn settle(dir: &Path) -> io::Result<Option<Journal>> {
         journal.sync_header()?;
     }
     Ok(Some(journal))
-}
-
-fn subdirectories(dir: &Path) -> impl Iterator<Item = PathBuf> {
-    (0..=u8::MAX).map(move |n| dir.join(format!("data/{n:02x}")))
-}
-
-/// Calls `each` with the path and the name of each file in data/.  Syncs the directories in which
-/// it reports a change.
-fn for_each_file(
-    dir: &Path,
-    mut each: impl FnMut(&Path, &str) -> io::Result<bool>,
-) -> io::Result<()> {
-    for sub in subdirectories(dir) {
-        let names = match read_dir(&sub) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => continue,
-            listed => listed?.map(|entry| Ok(entry?.file_name())),
-        };
-        let mut names = names.collect::<io::Result<Vec<_>>>()?;
-        names.sort();
-        let mut has_changed = false;
-        for name in names {
-            has_changed |= each(&sub.join(&name), &name.to_string_lossy())?;
-        }
-        if has_changed {
-            sync_dir(&sub)?;
-        }
-    }
-    Ok(())
-}
-
-/// The bytes and the number of the files that only the old copy needs, apart from the journal.
-pub fn measure(dir: &Path) -> io::Result<(u64, u64)> {
-    let parts = [KEPT_META, KEPT_LOG].map(|part| file::allocated_bytes(&dir.join(part)));
-    let mut bytes = parts.into_iter().flatten().sum();
-    let mut files = 0;
-    for_each_file(dir, |path, name| {
-        if name.ends_with(RETIRED_SUFFIX) {
-            bytes += fs::metadata(path)?.blocks() * 512;
-            files += 1;
-        }
-        Ok(false)
-    })?;
-    Ok((bytes, files))
-}
-
-/// Durably removes the journal, after which there is no old copy.
-pub fn invalidate(dir: &Path) -> io::Result<()> {
-    ignore_missing(remove_file(dir.join(NAME)))?;
-    sync_dir(dir)
-}
-
-/// Removes the files that only the old copy has needed.
-pub fn remove_remains(dir: &Path) -> io::Result<()> {
-    for part in [KEPT_META, KEPT_LOG, KEPT_LOG_NEW] {
-        ignore_missing(remove_dir_all(dir.join(part)))?;
-    }
-    for_each_file(dir, |path, name| {
-        let is_retired = name.ends_with(RETIRED_SUFFIX);
-        if is_retired {
-            ignore_missing(remove_file(path))?;
-        }
-        Ok(is_retired)
-    })
 }
 
 /// Abandons the resync, and makes the old copy the state of the node.  The old copy stays readable
