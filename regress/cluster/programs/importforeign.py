@@ -130,3 +130,13 @@ for records in (
 archive = tar(with_records(EXACT | {"SCHILY.acl.access": "u::rw,u:daemon:r,g::r,m::r,o::-"}))
 imported(archive)
 check("not mapped" in imported(archive, "-m", status=2)[1], "an ACL was silently left as it is")
+# The attribute alone has no names.
+archive = tar(with_records(EXACT))
+imported(archive)
+check("not mapped" in imported(archive, "-m", status=2)[1], "an ACL was silently left as it is")
+
+# An unknown user who keeps the ID of a denied one must not let that one in.
+text = f"u::rw,u:no-such:rw:{USER},u:daemon:-:4001,g::r,g:daemon:r:4002,m::rw,o::-"
+file, warnings = imported(tar(with_records({"SCHILY.acl.access": text})), "-m", status=2)
+same(os.getxattr(file, ACCESS), acl({USER: 0}, GROUP))
+check("same ID" in warnings, warnings)

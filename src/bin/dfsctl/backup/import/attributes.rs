@@ -89,14 +89,12 @@ pub fn metadata(
         fault.map(&mut *omit).is_none()
     });
     for (name, value) in &mut xattrs {
-        let texts = records
-            .iter()
-            .filter(|(key, _)| record_acl(key) == Some(name));
-        if texts
-            .last()
-            .is_some_and(|(_, text)| !text.is_empty() && !owners.map_acl(value, text))
-        {
-            omit("ACLs whose text and attribute differ were not mapped by name");
+        if let Ok(Namespace::AclAccess | Namespace::AclDefault) = namespace(name) {
+            let texts = records
+                .iter()
+                .filter(|(key, _)| record_acl(key) == Some(name));
+            let text = texts.last().map_or(&[][..], |(_, text)| text);
+            owners.map_acl(value, text, omit);
         }
     }
     // Without the ACL, the mode could admit users whom it has excluded.

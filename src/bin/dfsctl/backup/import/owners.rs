@@ -73,11 +73,15 @@ impl Owners {
     }
 
     /// Treats the users and groups of the ACL `value` as `id` does.  Only `text`, the other form of
-    /// the same ACL, has their names.  Returns false if they were to be mapped, but the two forms
-    /// do not match.
-    pub fn map_acl(&mut self, value: &mut Vec<u8>, text: &[u8]) -> bool {
+    /// the same ACL, has their names.  Calls `omit` if they cannot be mapped exactly.
+    pub fn map_acl(
+        &mut self,
+        value: &mut Vec<u8>,
+        text: &[u8],
+        omit: &mut dyn FnMut(&'static str),
+    ) {
         let Some(mut entries) = decode(value) else {
-            return true;
+            return;
         };
         let text = String::from_utf8_lossy(text);
         let is_named = |entry: &&mut AclEntry| matches!(entry.tag, USER | GROUP);
@@ -87,7 +91,10 @@ impl Owners {
             names.len() == named.len() && pairs.all(|(name, entry)| name.describes(entry))
         };
         let Some(names) = acl::named_entries(&text).filter(is_match) else {
-            return !self.maps_by_name;
+            if self.maps_by_name {
+                omit("ACLs without a matching text form were not mapped by name");
+            }
+            return;
         };
         for (entry, acl::TextEntry { name, .. }) in named.into_iter().zip(names) {
             let class = match entry.tag {
@@ -99,9 +106,16 @@ impl Owners {
         }
         if self.maps_by_name {
             entries.sort_by_key(|entry| (entry.tag, entry.id));
+            entries.dedup_by(|next, first| {
+                let is_same = (next.tag, next.id) == (first.tag, first.id);
+                if is_same {
+                    omit("ACL entries that got the same ID kept only their common permissions");
+                    first.perm &= next.perm;
+                }
+                is_same
+            });
             *value = encode(&entries);
         }
-        true
     }
 
     /// What the user should know about the owners, once all members have been read.
