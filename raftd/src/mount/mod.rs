@@ -37,6 +37,7 @@
 //! | `open`, `orphan` | open files; the release of unlinked ones |
 //! | `absence` | unlinked files while this node is stopped or stalled |
 //! | `write`, `multi_entry` | mutations; those that take several log entries |
+//! | `backlog` | mutations that wait for the pacing or for a permit |
 //! | `writeback` | the remote changes that the writeback of a mapping must not undo |
 //! | `mapping_conflicts` | files that two mounts change through mappings, without write locks |
 //! | `group` | the group of a new inode |
@@ -56,6 +57,7 @@
 mod absence;
 mod ahead;
 mod atime;
+mod backlog;
 mod backpressure;
 mod cache_lease;
 mod channel;
@@ -257,10 +259,12 @@ pub struct Client {
     handles: AtomicU64,
     /// What to add to `handles` for the number of open files, as of fused's last `LeaseUse`.
     unpinned_opens: AtomicI64,
-    /// Mutations that wait for a permit of the proposer's window, in order.
+    /// Mutations that wait for the pacing or a permit of the proposer's window, in order.
     backlog: Mutex<VecDeque<Mutation>>,
     backlogged: Notify,
     backlog_shrunk: Condvar,
+    /// Signalled when the backlog blocks a channel of fused.
+    backlog_full: Notify,
     /// The number of mutations that have left the backlog.
     backlog_left: watch::Sender<u64>,
     unanswered: Unanswered,
@@ -355,6 +359,12 @@ impl Mounts {
     fn kernel_clients(&self) -> Vec<Arc<Client>> {
         let table = self.table.read();
         table.values().filter(|c| !c.is_dfsctl()).cloned().collect()
+    }
+
+    /// Whether programs can read from this node: it has a mount, and is neither in a resync nor so
+    /// stalled or cut off that their calls fail anyway.
+    pub fn has_readers(&self) -> bool {
+        !self.kernel_clients().is_empty() && !self.store.is_resyncing() && *self.quorum.borrow()
     }
 
     /// Reads the metadata, including the changes that were acknowledged before their commit.
@@ -454,6 +464,7 @@ impl Mounts {
             backlog: Mutex::default(),
             backlogged: Notify::new(),
             backlog_shrunk: Condvar::new(),
+            backlog_full: Notify::new(),
             backlog_left: watch::Sender::new(0),
             unanswered: Unanswered::default(),
             latency_queries: LatencyQueries::default(),

@@ -24,6 +24,7 @@ use crate::env::task::{block_in_place, spawn};
 use crate::fs::dirent;
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
+use crate::raft::pacing::Write;
 use bytes::Bytes;
 use common::ctl::Wait;
 use common::early_reply::WriteFacts;
@@ -61,6 +62,16 @@ pub(super) struct MutationRequest {
     pub is_unprivileged: bool,
     /// The leader has postponed it once.
     pub was_postponed: bool,
+}
+
+impl MutationRequest {
+    /// Its payload, as the pacing sees it.
+    pub fn payload(&self) -> Write {
+        Write {
+            file: self.op.edit().inode(),
+            len: self.bulk.len(),
+        }
+    }
 }
 
 /// Runs `work` on this thread until it has to wait, and then continues it in a task.

@@ -25,7 +25,6 @@ use crate::env::task::{block_in_place, spawn};
 use crate::fs::op::{MASKED_SINCE, Op, PermCheck, RenameHow, WriteAt};
 use crate::fs::{Outcome, Reply, footprint, minfree};
 use crate::raft::proposer::{Permit, ProposeOptions};
-use crate::util::MutexGuard;
 use bytes::Bytes;
 use common::ctl::Wait;
 use common::early_reply::{Returns, WriteFacts};
@@ -33,34 +32,41 @@ use common::edit::{Edit, Part};
 use common::fs::{Cred, FsError, InodeNo};
 use common::msg::{ChannelKind, FsOp, FsRep, RaftdToFused};
 use std::collections::VecDeque;
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
-
-/// Bytes of writes per mount that may wait for a permit of the proposer's window.
-const BACKLOG_MAX: usize = 16 << 20;
 
 /// Bytes of writes per node that may be acknowledged before they have such a permit.  They fail
 /// unless they are committed within the mount's timeout, even on a slow link.  Further writes are
-/// acknowledged when they enter the window, whose size follows the commit rate.
+/// acknowledged when they enter the window, whose size follows the commit rate.  So are all writes
+/// while bulk writes are being paced.
 const ACKNOWLEDGED_MAX: usize = 2 << 20;
-
-/// How often a blocked channel thread checks the backlog.
-const BACKLOG_WAIT: Duration = Duration::from_millis(100);
 
 /// Linux checks ownership, the sticky bit and the set-group-ID bit.  OpenBSD leaves them to dfsd.
 const KERNEL_CHECKS: bool = !cfg!(target_os = "openbsd");
 
 /// A mutation that is ready to be proposed.
 pub(super) struct Mutation {
-    request: MutationRequest,
+    pub request: MutationRequest,
     /// The caller waits for the result.
-    awaited: bool,
+    pub awaited: bool,
     /// The inode for which it counts as pending.
-    pending: Option<InodeNo>,
+    pub pending: Option<InodeNo>,
     /// The acknowledgement to send if it leaves the backlog before that time.
-    accepted: Option<(RaftdToFused, Instant)>,
+    pub accepted: Option<(RaftdToFused, Instant)>,
+    /// The pacing holds it no longer, so that it cannot cause a timeout.
+    pub paced_until: Instant,
+}
+
+impl Mutation {
+    /// Whether it must stay behind `backlog`, given that it keeps its order.  On the control channel
+    /// that concerns only its own inode, so a small write does not wait for a paced copy.
+    fn must_follow(&self, backlog: &VecDeque<Mutation>) -> bool {
+        let inode = |m: &Mutation| m.request.op.edit().inode();
+        match inode(self).filter(|_| self.request.channel == ChannelKind::Control) {
+            Some(ino) => backlog.iter().rev().any(|other| inode(other) == Some(ino)),
+            None => !backlog.is_empty(),
+        }
+    }
 }
 
 impl Client {
@@ -181,9 +187,9 @@ impl Client {
         self.copy_extents(request).await
     }
 
-    /// Proposes a mutation, or appends it to this mount's backlog if too many are in flight.  Those
-    /// from the bulk socket (large writes) keep their order; others overtake the backlog unless
-    /// they depend on it.
+    /// Proposes a mutation, or appends it to this mount's backlog if too many are in flight or it is
+    /// paced.  Those from the bulk socket (large writes) keep their order; others overtake the
+    /// backlog unless they depend on it.
     fn mutate_ordered(self: &Arc<Self>, request: MutationRequest) {
         let op = &request.op;
         let channel = request.channel;
@@ -194,6 +200,8 @@ impl Client {
         };
         let returns = facts.returns();
         let ordered = channel == ChannelKind::Bulk || self.must_keep_order(op);
+        let write = request.payload();
+        let deadline = request.deadline;
         let (pending, mut accepted) = self.track_pending(&request, returns == Returns::WhenQueued);
         let len = request.bulk.len();
         let mut mutation = Mutation {
@@ -201,10 +209,11 @@ impl Client {
             awaited: returns == Returns::WhenApplied || pending.is_none(),
             pending,
             accepted: None,
+            paced_until: halfway_to(deadline),
         };
         let mut backlog = self.backlog.lock();
-        let permit = if backlog.is_empty() || !ordered {
-            self.mounts.proposer.try_acquire(len)
+        let permit = if !ordered || !mutation.must_follow(&backlog) {
+            self.mounts.proposer.try_acquire_paced(write)
         } else {
             None
         };
@@ -215,8 +224,10 @@ impl Client {
                 self.mounts.ahead.enters_backlog();
                 self.mounts.read_barrier.held_lease().revoke_shares();
                 let queued = self.mounts.backlog_bytes.fetch_add(len, Ordering::Relaxed) + len;
-                let deferred = accepted.take_if(|_| len > 0 && queued > ACKNOWLEDGED_MAX);
-                mutation.accepted = deferred.zip(Some(halfway_to(mutation.request.deadline)));
+                let is_slow =
+                    || queued > ACKNOWLEDGED_MAX || self.mounts.proposer.pacer.is_pacing();
+                let deferred = accepted.take_if(|_| len > 0 && is_slow());
+                mutation.accepted = deferred.zip(Some(halfway_to(deadline)));
                 backlog.push_back(mutation);
                 self.backlogged.notify_one();
             }
@@ -237,78 +248,6 @@ impl Client {
             return moved.into_iter().flatten().any(has_pending);
         }
         op.edit().inode().is_some_and(has_pending)
-    }
-
-    /// Blocks the channel's thread while the backlog is too large.  The socket then fills, and
-    /// writers wait in fused.  The control channel, which other requests share, has a higher limit.
-    fn throttle(&self, mut backlog: MutexGuard<'_, VecDeque<Mutation>>, channel: ChannelKind) {
-        let max = match channel {
-            ChannelKind::Bulk => BACKLOG_MAX,
-            ChannelKind::Control => 4 * BACKLOG_MAX,
-        };
-        while backlog.iter().map(|m| m.request.bulk.len()).sum::<usize>() > max {
-            backlog = self.backlog_shrunk.wait_timeout(backlog, BACKLOG_WAIT).0;
-        }
-    }
-
-    /// Task: proposes, in order, the mutations that found too many others in flight, and fails
-    /// those whose deadline passes.  Ends once the mount is detached and none is left.
-    pub(super) async fn drain_backlog(self: Arc<Self>) {
-        loop {
-            let needs = |m: &Mutation| (m.request.bulk.len(), m.request.deadline);
-            let next = self.backlog.lock().front().map(needs);
-            let Some((bytes, deadline)) = next else {
-                if self.readers.load(Ordering::SeqCst) == 0 && self.mounts.is_detached(&self) {
-                    return self.finish_connection().await;
-                }
-                self.backlogged.notified().await;
-                continue;
-            };
-            let permit = timeout_at(deadline, self.mounts.proposer.acquire(bytes)).await;
-            // Hold the lock until it is proposed, or a later mutation could find the backlog empty
-            // and overtake it.
-            let mut backlog = self.backlog.lock();
-            let Some(mut mutation) = backlog.pop_front() else {
-                continue;
-            };
-            // A write that may well time out must report that itself.
-            mutation.awaited |= mutation
-                .accepted
-                .take_if(|(_, until)| Instant::now() > *until)
-                .is_some();
-            self.mounts
-                .backlog_bytes
-                .fetch_sub(bytes, Ordering::Relaxed);
-            self.backlog_shrunk.notify_one();
-            let count_left = || {
-                self.mounts.ahead.leaves_backlog();
-                self.backlog_left.send_modify(|count| *count += 1);
-            };
-            match permit {
-                Ok(permit) => {
-                    self.propose_mutation(mutation, permit);
-                    count_left();
-                }
-                Err(_) => {
-                    count_left();
-                    drop(backlog);
-                    if let Some(ino) = mutation.pending {
-                        self.mounts.remove_pending(ino);
-                    }
-                    self.reply(mutation.request.id, 0, Err(FsError::TimedOut));
-                }
-            }
-        }
-    }
-
-    /// Completes when the mutations that are in the backlog now are proposed or have failed.
-    pub(super) fn backlog_proposed(&self) -> impl Future<Output = ()> {
-        let mut left = self.backlog_left.subscribe();
-        let last = {
-            let backlog = self.backlog.lock();
-            *left.borrow() + backlog.len() as u64
-        };
-        async move { drop(left.wait_for(|count| *count >= last).await) }
     }
 
     /// Registers a write, or an `early` setattr, as pending, so that reads of its inode wait for
@@ -343,7 +282,7 @@ impl Client {
     /// Proposes a mutation, with a callback that replies when it is applied.  A long fallocate or
     /// truncate first completes its `rest`.  With the mount option `ahead`, new inodes are recorded
     /// as candidates for a write delegation.
-    fn propose_mutation(self: &Arc<Self>, mutation: Mutation, permit: Permit) {
+    pub(super) fn propose_mutation(self: &Arc<Self>, mutation: Mutation, permit: Permit) {
         let client = self.clone();
         let request = mutation.request;
         let awaited = mutation.awaited;

@@ -256,6 +256,13 @@ impl Node {
             out.gauge("dfsd_peer_lag_entries", "Log entries that the peer lacks.")
                 .label("peer", peer.id)
                 .set_known(peer.lag);
+            let paced = self.consensus.proposer.pacer.waited_for(peer.id);
+            out.counter(
+                "dfsd_peer_paced_seconds_total",
+                "Time that bulk writes waited for the peer.",
+            )
+            .label("peer", peer.id)
+            .set(paced.as_secs_f64());
             out.gauge("dfsd_peer_round_trip_seconds", "Round trip to the peer.")
                 .label("peer", peer.id)
                 .set_known(peer.round_trip.map(|micros| micros as f64 / 1e6));

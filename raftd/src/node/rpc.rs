@@ -21,6 +21,7 @@ use crate::peer::frame::Conn;
 use crate::peer::server::{Accepted, Handler};
 use crate::peer::wire::{Denied, PeerMsg, RequestId};
 use crate::raft::inbound::Inbound;
+use crate::raft::pacing;
 use crate::raft::read_index::grant_lease;
 use crate::raft::transfer::{self, Target};
 use crate::repair::{source, verify};
@@ -63,7 +64,7 @@ impl Handler for Arc<Node> {
 fn must_refuse(store: &Store, msg: &PeerMsg) -> bool {
     match msg {
         PeerMsg::Ping | PeerMsg::RollbackCheck | PeerMsg::Report { .. } => false,
-        PeerMsg::TimedPing | PeerMsg::Overview => false,
+        PeerMsg::TimedPing | PeerMsg::Overview | PeerMsg::AwaitApplied(_) => false,
         _ if store.rejoin_id().is_some() => true,
         PeerMsg::Verify(_) | PeerMsg::Fetch(_) => store.is_resyncing() || store.is_witness(),
         // During a resync the node votes and takes heartbeats, but entries only if its source lags.
@@ -86,7 +87,6 @@ async fn route(
 ) -> io::Result<()> {
     let peers = &node.consensus.peers;
     let peer = inbound.conn.peer;
-    let may_renew = |peer| node.liveness.renew(peer);
     let reply = match msg {
         PeerMsg::Append(rpc) => return inbound.append(Some(id), rpc).await,
         PeerMsg::Commit(rpc) => return inbound.append(None, rpc).await,
@@ -98,7 +98,14 @@ async fn route(
             let last = last.map(LogId::from);
             return inbound.transfer_leader(id, from, to, last).await;
         }
-        PeerMsg::ReadIndex => return inbound.read_index(id, may_renew).await,
+        PeerMsg::ReadIndex => {
+            let may_renew = |peer| node.liveness.renew_in_full(peer);
+            return inbound.read_index(id, may_renew).await;
+        }
+        PeerMsg::ReadIndexRenewing { lease_age } => {
+            let may_renew = |peer| node.liveness.renew(peer, lease_age);
+            return inbound.read_index(id, may_renew).await;
+        }
         PeerMsg::Propose(batch) => return inbound.propose(id, batch).await,
         PeerMsg::RequestEarlyCommit => return inbound.request_early_commit(id).await,
         PeerMsg::LogGone { from, first } => {
@@ -150,6 +157,7 @@ async fn route(
         | PeerMsg::NarrowLease(_)
         | PeerMsg::AnnounceChange(_)
         | PeerMsg::GiveUpOrphans { .. }
+        | PeerMsg::AwaitApplied(_)
         | PeerMsg::AwaitUnlocks(_) => {
             let answer = answer_slow(node.clone(), peer, msg);
             return inbound.conn.reply_later(id, answer).await;
@@ -193,6 +201,7 @@ async fn route(
         | PeerMsg::Load(_)
         | PeerMsg::MarginRep(_)
         | PeerMsg::MappingConflictsRep(_)
+        | PeerMsg::Progress(_)
         | PeerMsg::OverviewRep { .. }
         | PeerMsg::EarlyCommit { .. }
         | PeerMsg::VerifyRep(_)
@@ -237,6 +246,11 @@ async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<Peer
         PeerMsg::AnnounceChange(op) => {
             let excluded = consensus.read_barrier.answer_announcement(peer, &op).await;
             excluded.map(PeerMsg::ChangeAnnounced)
+        }
+        PeerMsg::AwaitApplied(index) => {
+            let has_readers = node.mounts.has_readers();
+            let progress = pacing::poll::answer(&consensus.read_barrier, index, has_readers);
+            Some(PeerMsg::Progress(progress.await))
         }
         PeerMsg::CanReach(node) => Some(PeerMsg::CanReachRep(peers.is_reachable(node).await)),
         PeerMsg::Locate(addr) => peers.locate(peer, addr).await.map(PeerMsg::Located),

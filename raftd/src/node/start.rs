@@ -116,6 +116,7 @@ impl Node {
         );
         let read_barrier = ReadIndex::start(raft.clone(), leases.clone(), applied.clone());
         spawn(early_commit::request_offers(raft.clone(), leases.clone()));
+        spawn(proposer.pacer.clone().poll_peers());
         spawn(read_barrier.clone().renew_lease());
         spawn(read_barrier.clone().renew_announcements());
         let (quorum_tx, quorum) = watch::channel(true);

@@ -224,6 +224,18 @@ impl Peers {
         others.clone().filter(is_near).count() >= others.count().div_ceil(2).max(1)
     }
 
+    /// The members that have answered a ping and support protocol `version`, each with its round
+    /// trip without load.
+    pub fn round_trips(&self, version: u16) -> Vec<(NodeId, Duration)> {
+        let table = self.table.lock();
+        let members = table
+            .iter()
+            .filter(|(_, p)| p.links.is_some() && p.version >= version);
+        members
+            .filter_map(|(id, p)| Some((*id, p.shortest_trip?)))
+            .collect()
+    }
+
     /// Whether each of the last few round trips to the peer has taken longer than `limit`.
     pub fn is_farther_than(&self, id: NodeId, limit: Duration) -> bool {
         let is_farther = |peer: &Peer| peer.last_trips.iter().all(|trip| *trip > limit);

@@ -238,6 +238,22 @@ pub enum PeerMsg {
     /// mappings (mount/mapping_conflicts.rs).
     MappingConflicts,
     MappingConflictsRep(Vec<(InodeNo, MappingWriter)>),
+    /// Since version 20, in place of ReadIndex, which renews the sender's lock lease in full.
+    ReadIndexRenewing {
+        /// The lease starts this long before the request; None if it is not renewed.
+        lease_age: Option<Duration>,
+    },
+    /// Since version 20: asks for Progress once this entry is applied (raft/pacing/poll.rs).
+    AwaitApplied(u64),
+    Progress(Progress),
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Progress {
+    /// The last entry that the sender has applied.
+    pub applied: u64,
+    /// The sender serves mounts, so bulk writes should not leave it behind.
+    pub has_readers: bool,
 }
 
 /// A mount that changes a file through a shared mapping.

@@ -158,8 +158,8 @@ impl Inbound {
         first > committed.map_or(0, |id| id.index.saturating_add(1))
     }
 
-    /// Serves a follower's ReadIndex request.  An index in the reply renews the leases on the
-    /// follower's locks and delegation.  So a removed node gets none, nor does one that `may_renew`
+    /// Serves a follower's ReadIndex request.  An index in the reply can renew the leases on
+    /// the follower's locks and delegation.  So a removed node gets none, nor does one that `may_renew`
     /// refuses (session/expiry.rs).
     pub async fn read_index(
         &mut self,

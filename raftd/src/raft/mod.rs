@@ -21,6 +21,7 @@
 //! inbound, heartbeat  incoming Raft RPCs and their validation
 //! vote_guard          no vote from a new or rolled-back data directory
 //! proposer, submit    a write: queued here, sent to the leader, appended there
+//! pacing              holds bulk writes back while a peer with mounts is behind
 //! round               holds small proposals on the leader, so that they share a commit
 //! early_commit        a distant follower commits its own proposals
 //! read_index          a read: waits until the leader's read index is applied here
@@ -39,6 +40,7 @@ mod heartbeat;
 pub mod inbound;
 pub mod leader_lease;
 pub mod network;
+pub mod pacing;
 pub mod proposer;
 pub mod read_index;
 pub mod read_lease;

@@ -47,6 +47,7 @@ mod window;
 
 use super::config::Raft;
 use super::leader_lease::Leases;
+use super::pacing::{Pacer, Write};
 use crate::env::clock::{Instant, timeout_at};
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Op, Origin};
@@ -131,6 +132,7 @@ struct BatchDelay {
 }
 
 pub struct Proposer {
+    pub pacer: Arc<Pacer>,
     raft: Raft,
     leases: Arc<Leases>,
     nonce: u64,
@@ -168,6 +170,7 @@ impl Proposer {
         window.add_fillers();
         let resolved = watch::Sender::new((window.first - 1, 0));
         Arc::new(Proposer {
+            pacer: Arc::new(Pacer::new(leases.peers.clone())),
             raft,
             leases,
             nonce,
@@ -241,6 +244,22 @@ impl Proposer {
             _bytes: bytes,
             bulk,
         })
+    }
+
+    /// Waits until the pacing admits `write`, but not beyond `until`.  `acquire` must follow.
+    pub async fn pace(&self, write: Write, until: Instant) {
+        self.pacer.admit(write, || self.in_flight(), until).await;
+    }
+
+    /// Like `try_acquire`, but also None if the pacing holds `write` back.
+    pub fn try_acquire_paced(&self, write: Write) -> Option<Permit> {
+        let acquire = || self.try_acquire(write.len);
+        self.pacer.try_admit(write, self.in_flight(), acquire)
+    }
+
+    /// The payload bytes that have a permit.
+    fn in_flight(&self) -> usize {
+        SMALL_BYTES - (self.small_bytes.available_permits() << 10) + self.bulk.in_flight()
     }
 
     /// Queues `op` and its file data for the leader.  `done` is called when it is applied here.
@@ -499,7 +518,10 @@ impl Proposer {
         };
         let (resolved, last, route, now) = {
             let mut window = self.window.lock();
-            if window.session != Some(origin.session) {
+            let is_own = window.session == Some(origin.session);
+            self.pacer
+                .applied(applied.index, applied.payload_len, is_own);
+            if !is_own {
                 return self.bulk.count_foreign(applied.payload_len);
             }
             let now = Instant::now();
@@ -520,6 +542,7 @@ impl Proposer {
         if let Some(number) = speculative.map(|early| early.number).max() {
             self.leases.peers.me.store.meta().drop_speculative(number);
         }
+        let oldest = resolved.first().map_or(now, |(pending, _)| pending.queued);
         for (mut pending, outcome) in resolved {
             if let Some(done) = pending.done.take() {
                 let latency = now.saturating_duration_since(pending.queued);
@@ -528,6 +551,9 @@ impl Proposer {
                 self.bulk.committed(bulk, route, latency);
                 done(applied.index, outcome);
             }
+        }
+        if applied.payload_len > 0 {
+            self.pacer.committed(now.saturating_duration_since(oldest));
         }
         self.resolved.send_replace((last, applied.index));
     }

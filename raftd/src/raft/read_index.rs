@@ -60,6 +60,8 @@ const RETRY: Duration = Duration::from_millis(50);
 /// Before this cluster version, a new leader may assume that the contents part of its predecessor's
 /// read lease has ended with that node's leader lease.
 const ONE_LENGTH_SINCE: u16 = 20;
+/// The first protocol version in which a request says from when it renews the lock lease.
+const LEASE_AGE_SINCE: u16 = 20;
 
 // A confirmation survives a lost heartbeat.
 const _: () = assert!(2 * HEARTBEAT.as_millis() < CONFIRM_TIMEOUT.as_millis());
@@ -94,10 +96,20 @@ impl ReadIndex {
         }
     }
 
-    /// Starts a second `ReadIndex` with its own request task, so that its requests delay no caller
-    /// of this one.
-    pub fn separate(&self) -> ReadIndex {
-        ReadIndex::start(self.raft.clone(), self.leases.clone(), self.applied.clone())
+    /// Obtains a read index before `deadline`, by a request of its own that delays no other caller.
+    /// The request renews this node's lock lease from `age` ago, if at all (session/renewals.rs).
+    pub async fn renew(&self, age: Option<Duration>, deadline: Instant) -> Option<u64> {
+        let answer = async {
+            loop {
+                match ask_leader(&self.raft, &self.leases, age).await {
+                    Ok(Some(index)) => return index,
+                    Ok(None) => {}
+                    Err(e) => log_debug!("read barrier: {e}"),
+                }
+                sleep(RETRY).await;
+            }
+        };
+        timeout_at(deadline, answer).await.ok()
     }
 
     pub fn leader(&self) -> Option<NodeId> {
@@ -233,7 +245,7 @@ async fn request_loop(
             if all.is_empty() {
                 break None;
             }
-            match ask_leader(&raft, &leases).await {
+            match ask_leader(&raft, &leases, None).await {
                 Ok(Some(index)) => break Some(index),
                 Ok(None) => {}
                 Err(e) => log_debug!("read barrier: {e}"),
@@ -248,7 +260,12 @@ async fn request_loop(
 }
 
 /// Asks the leader, which may be this node, for a read index; None if no leader can answer now.
-async fn ask_leader(raft: &Raft, leases: &Leases) -> io::Result<Option<u64>> {
+/// `lease_age` is as in `PeerMsg::ReadIndexRenewing`.
+async fn ask_leader(
+    raft: &Raft,
+    leases: &Leases,
+    lease_age: Option<Duration>,
+) -> io::Result<Option<u64>> {
     let leader = raft.server_metrics().borrow_watched().current_leader;
     let Some(leader) = leader else {
         return Ok(None);
@@ -256,8 +273,14 @@ async fn ask_leader(raft: &Raft, leases: &Leases) -> io::Result<Option<u64>> {
     if leader == leases.peers.me.node {
         return Ok(read_index(raft, leases).await);
     }
+    // An older leader counts every request as a full renewal, which is safe.
+    let request = if leases.peers.version(leader) >= Some(LEASE_AGE_SINCE) {
+        PeerMsg::ReadIndexRenewing { lease_age }
+    } else {
+        PeerMsg::ReadIndex
+    };
     let leader = leases.peers.control(leader)?;
-    match leader.call(PeerMsg::ReadIndex, REQUEST_TIMEOUT).await? {
+    match leader.call(request, REQUEST_TIMEOUT).await? {
         PeerMsg::ReadIndexRep(index) => Ok(index),
         _ => Err(io::ErrorKind::InvalidData.into()),
     }

@@ -23,9 +23,13 @@
 //! open files  the node is presumed dead                     EvictSession (fs/session.rs)
 //! ```
 //!
-//! A node that applies nothing, because its disk is stalled or the log does not reach it, may still
-//! ask for renewals, but can use none.  The leader ignores them, which leads to the expiry: after
-//! STALLED_HOLDER_MAX if another node waits for its delegation, and after its lease if it has locks.
+//! Each request says from when it renews the lock lease, if at all (renewals.rs).  So a node that
+//! lags beyond its lease loses its locks as soon after the end of that lease as a dead one does.
+//!
+//! A node that applies nothing, because its disk is stalled or the log does not reach it, can use no
+//! renewal of its delegation.  If another node waits for that, the leader ignores its requests after
+//! STALLED_HOLDER_MAX.  The requests of release 0.4.0 name no start, so the leader likewise ignores
+//! them once such a node has locks and has been stalled for its lease.
 //!
 //! Renewals are not logged, so a new leader first gives every node a full lease.  So does one that
 //! was stalled or without a quorum.  Until a decision in this table is applied, the leader answers
@@ -57,7 +61,7 @@ use std::time::Duration;
 
 /// How long an awaited holder may be behind the leader without applying any entry.
 const STALLED_HOLDER_MAX: Duration = Duration::from_secs(10);
-/// What a locker may be behind beyond its lease.  The leader learns of its progress only by pings.
+/// How long a locker of release 0.4.0 may be stalled beyond its lease; only pings show its progress.
 const STALLED_LOCKER_SLACK: Duration = Duration::from_secs(3);
 /// How often the leader checks the leases.
 const TICK: Duration = Duration::from_millis(500);
@@ -91,6 +95,8 @@ pub struct Liveness {
 #[derive(Default)]
 struct Renewals {
     last_contact: HashMap<NodeId, Duration>,
+    /// For each node, the latest time from which it may count its lock lease.
+    lease_start: HashMap<NodeId, Duration>,
     /// The sessions whose locks are being expired, with their node and the time of the proposal.
     expiring: HashMap<SessionId, (NodeId, Duration)>,
     /// The sessions that are being evicted, with their node and the time of the proposal.
@@ -109,15 +115,27 @@ struct Renewals {
 }
 
 impl Liveness {
-    /// Records a ReadIndex request of `node`, and returns whether to answer it, which renews its
-    /// leases.  Not while an expiry, revocation or eviction for the node is yet to be applied.
-    /// The request of a stalled holder is neither recorded nor answered.
-    pub fn renew(&self, node: NodeId) -> bool {
+    /// Records a ReadIndex request of release 0.4.0, which renews the leases of `node` in full
+    /// unless that is stalled.  Returns whether to answer it.
+    pub fn renew_in_full(&self, node: NodeId) -> bool {
+        let is_stalled = self.table.lock().is_stalled_locker(node);
+        !is_stalled && self.renew(node, Some(Duration::ZERO))
+    }
+
+    /// Records a ReadIndex request of `node`, which renews its lock lease from `age` ago, if at all.
+    /// Returns whether to answer it.  Not while an expiry, revocation or eviction for the node is
+    /// yet to be applied.  The request of a stalled holder is neither recorded nor answered.
+    pub fn renew(&self, node: NodeId, age: Option<Duration>) -> bool {
         let mut table = self.table.lock();
         if table.is_stalled_holder(node) {
             return false;
         }
-        table.last_contact.insert(node, now());
+        let now = now();
+        table.last_contact.insert(node, now);
+        if let Some(age) = age {
+            let start = table.lease_start.entry(node).or_default();
+            *start = now.saturating_sub(age).max(*start);
+        }
         let decisions = [&table.expiring, &table.revoking, &table.evicting];
         let mut pending = decisions.into_iter().flat_map(HashMap::values);
         !pending.any(|(of, _)| *of == node)
@@ -166,8 +184,8 @@ impl Renewals {
         self.leads = self.leads.map(|(term, _)| (term, now));
     }
 
-    /// Whether to propose now to release the session's locks: its node has been silent, after
-    /// `since`, for its lease plus a margin.  The decision is recorded and final, and is proposed
+    /// Whether to propose now to release the session's locks: its lease plus a margin has passed,
+    /// counted from `since` at the earliest.  The decision is recorded and final, and is proposed
     /// again until it is applied.
     fn decide_lock_expiry(
         &mut self,
@@ -177,11 +195,11 @@ impl Renewals {
         now: Duration,
     ) -> bool {
         let node = session.node;
-        let contact = self.last_contact.get(&node).copied().unwrap_or_default();
+        let start = self.lease_start.get(&node).copied().unwrap_or_default();
         let limit = lock_expiry(session.lease);
         let expires = match self.expiring.get(&id) {
             Some((_, at)) => now.saturating_sub(*at) > EXPIRE_AGAIN,
-            None => now.saturating_sub(contact.max(since)) > limit,
+            None => now.saturating_sub(start.max(since)) > limit,
         };
         if expires {
             self.expiring.insert(id, (node, now));
@@ -209,17 +227,23 @@ impl Renewals {
         self.wanted.get(&node).is_some_and(is_recent)
     }
 
-    /// Whether `node` has applied nothing for too long while it has locks, or a delegation that
-    /// another node awaits.  Measured at the last check, so that a stall of the leader does not
-    /// count.
+    /// How long `node` has been behind without applying anything.  Measured at the last check, so
+    /// that a stall of the leader does not count.
+    fn stalled_for(&self, node: NodeId) -> Duration {
+        let since = self.behind.get(&node).map(|(_, since)| *since);
+        self.checked_at
+            .saturating_sub(since.unwrap_or(Duration::MAX))
+    }
+
+    /// Whether `node` has locks, and has been stalled for longer than its lease.
+    fn is_stalled_locker(&self, node: NodeId) -> bool {
+        let limit = |lease: &Duration| lease.saturating_add(STALLED_LOCKER_SLACK);
+        (self.lockers.get(&node)).is_some_and(|lease| self.stalled_for(node) > limit(lease))
+    }
+
+    /// Whether `node` has been stalled for too long while another node awaits its delegation.
     fn is_stalled_holder(&self, node: NodeId) -> bool {
-        let Some((_, since)) = self.behind.get(&node) else {
-            return false;
-        };
-        let stalled_for = self.checked_at.saturating_sub(*since);
-        let exceeds = |lease: &Duration| stalled_for > lease.saturating_add(STALLED_LOCKER_SLACK);
-        self.lockers.get(&node).is_some_and(exceeds)
-            || self.is_awaited(node, self.checked_at) && stalled_for > STALLED_HOLDER_MAX
+        self.is_awaited(node, self.checked_at) && self.stalled_for(node) > STALLED_HOLDER_MAX
     }
 
     /// Whether to propose now to revoke the delegation of `node`: it has been silent, counted from
@@ -516,8 +540,22 @@ mod tests {
         let record = session(NodeId(2), 5 * S);
         let mut table = Renewals::default();
         assert!(table.decide_lock_expiry(id, &record, S, 8 * S));
-        table.last_contact.insert(record.node, 13 * S);
+        table.lease_start.insert(record.node, 13 * S);
         assert!(table.decide_lock_expiry(id, &record, S, 14 * S));
+    }
+
+    #[test]
+    fn a_lock_lease_counts_from_the_latest_start_that_was_named() {
+        let liveness = Liveness::default();
+        let node = NodeId(2);
+        let start = |age| {
+            assert!(liveness.renew(node, age));
+            liveness.table.lock().lease_start.get(&node).copied()
+        };
+        assert_eq!(start(None), None);
+        let named = start(Some(S));
+        assert!(named.is_some_and(|named| named + S <= now()));
+        assert_eq!([start(None), start(Some(Duration::MAX))], [named; 2]);
     }
 
     #[test]
@@ -539,7 +577,7 @@ mod tests {
         liveness.table.lock().wanted.insert(node, 101 * S);
         assert!(!revokes(101));
         assert!(revokes(103));
-        assert!(!liveness.renew(node));
+        assert!(!liveness.renew_in_full(node));
     }
 
     #[test]
@@ -608,13 +646,13 @@ mod tests {
                 .decide_eviction(session, node, is_dead, s * S)
         };
         assert!(!at(111, false));
-        assert!(liveness.renew(node));
+        assert!(liveness.renew_in_full(node));
         assert!(at(111, true));
-        assert!(!liveness.renew(node) && liveness.renew(NodeId(3)));
+        assert!(!liveness.renew_in_full(node) && liveness.renew_in_full(NodeId(3)));
         assert!(!at(116, false), "under way");
         assert!(at(117, false), "proposed again");
         liveness.note_session_evicted(session);
-        assert!(liveness.renew(node));
+        assert!(liveness.renew_in_full(node));
     }
 
     #[test]
@@ -662,7 +700,7 @@ mod tests {
             table.decide_lock_expiry(id, ten, since, 118 * S),
             "proposed again"
         );
-        table.last_contact.insert(node, 118 * S);
+        table.lease_start.insert(node, 118 * S);
         assert!(!table.decide_lock_expiry(next, ten, since, 129 * S));
 
         // A check each second, then a stall.

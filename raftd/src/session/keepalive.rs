@@ -16,8 +16,9 @@
 
 use super::delegation::Delegations;
 use super::lease::{Lease, SentAt};
+use super::renewals::{Barrier, Renewals};
 use super::staleness::Staleness;
-use crate::env::clock::{Instant, boottime, tick};
+use crate::env::clock::{Instant, sleep_until, tick};
 use crate::env::task::spawn;
 use crate::fs::op::Op;
 use crate::fs::{capacity, lock};
@@ -58,8 +59,8 @@ fn is_lapsed(me: &LocalNode, session: SessionId) -> bool {
 }
 
 /// The task that runs a read barrier (Raft's ReadIndex) several times a second.  Each success
-/// renews the leases on this node's locks and delegation, counted from the request, and records how
-/// fresh the local state is.  `quorum` tells whether one has succeeded lately.
+/// renews the leases on this node's locks (renewals.rs) and delegation, and records how fresh the
+/// local state is.  `quorum` tells whether one has succeeded lately.
 ///
 /// `recovered`, which lets the mounts serve, is set at the first success.  It also needs a `settled`
 /// session, or the files that this node opens would not count as open, and a reported disk
@@ -73,55 +74,75 @@ pub async fn probe(
     quorum: watch::Sender<bool>,
     (settled, recovered): (watch::Receiver<bool>, watch::Sender<bool>),
 ) {
-    let read_barrier = read_barrier.separate();
     let mut last = Instant::now();
     let mut applied = read_barrier.last_applied();
-    // The oldest read index that is not applied yet, and when it was asked for.
-    let mut awaited = None;
-    let mut renewal: Option<JoinHandle<_>> = None;
+    let mut renewals = Renewals::default();
+    let mut revival: Option<JoinHandle<_>> = None;
+    let set_quorum = |has: bool| quorum.send_if_modified(|q| std::mem::replace(q, has) != has);
     loop {
         let sent = SentAt::now();
-        let asked = boottime();
+        let start = renewals.start_for(sent, &lease);
+        let age = start.map(|start| sent.since(start));
         let deadline = Instant::now() + PROBE_TIMEOUT;
-        let answer = read_barrier.index(deadline).await;
-        awaited = awaited.or(answer.ok().map(|index| (index, sent, asked)));
-        let is_applied = match &awaited {
-            Some((index, ..)) => read_barrier.wait_applied(*index, deadline).await.is_ok(),
-            None => false,
-        };
+        let answer = read_barrier.renew(age, deadline).await;
+        if let Some(index) = answer {
+            renewals.answered(Barrier { index, sent, start }, &lease);
+        }
+        // A node that is behind keeps asking at the same rate.
+        let next = answer.map_or_else(Instant::now, |_| {
+            deadline.min(Instant::now() + PROBE_INTERVAL)
+        });
+        while let Some(index) = renewals.awaited_index()
+            && read_barrier.wait_applied(index, next).await.is_ok()
+            && let Some(barrier) = renewals.take_applied()
+        {
+            // At once, so that a node whose disk has stood still serves as soon as that moves.
+            if answer.is_some() {
+                last = Instant::now();
+                set_quorum(true);
+            }
+            staleness.note_barrier_passed(barrier.sent.boottime().unwrap_or_default());
+            let session = proposer.session();
+            // The store can be ahead of the reports of lost locks, but the revival's result is not.
+            if revival.as_ref().is_some_and(|task| !task.is_finished()) {
+                continue;
+            }
+            if session.is_some_and(|session| is_lapsed(&peers.me, session)) {
+                // Without a recent renewal, the leader would only expire the lease again.
+                let is_recent = |start| SentAt::now().since(start) < lease.length();
+                if barrier.start.is_some_and(is_recent) {
+                    let proposer = proposer.clone();
+                    let revive = async move { proposer.commit(Op::RenewLease, NO_DEADLINE).await };
+                    revival = Some(spawn(revive));
+                }
+                continue;
+            }
+            renewals.confirm(barrier, &lease);
+            // The leader revokes the delegation when it expires the locks.
+            if lease.left() >= delegations.lease.length() {
+                delegations.lease.renew(barrier.sent);
+            }
+            let has_session = session.is_some() && *settled.borrow();
+            if !*recovered.borrow() && has_session && has_reported_capacity(&peers.me) {
+                recovered.send_replace(true);
+                log_info!("recovered");
+            }
+        }
         // A follower that is seconds behind on a slow link still has a quorum.
         let has_progressed =
             std::mem::replace(&mut applied, read_barrier.last_applied()) != applied;
-        if answer.is_ok() && (is_applied || has_progressed) {
+        if answer.is_some() && has_progressed {
             last = Instant::now();
         }
-        if let Some((_, sent, asked)) = awaited.take_if(|_| is_applied) {
-            staleness.note_barrier_passed(asked.unwrap_or_default());
-            let session = proposer.session();
-            // The store can be ahead of the reports of lost locks, but the renewal's result is not.
-            let is_renewing = renewal.as_ref().is_some_and(|task| !task.is_finished());
-            if !is_renewing && !session.is_some_and(|session| is_lapsed(&peers.me, session)) {
-                lease.renew(sent);
-                delegations.lease.renew(sent);
-                let has_session = session.is_some() && *settled.borrow();
-                if !*recovered.borrow() && has_session && has_reported_capacity(&peers.me) {
-                    recovered.send_replace(true);
-                    log_info!("recovered");
-                }
-            } else if !is_renewing {
-                let proposer = proposer.clone();
-                let renew = async move { proposer.commit(Op::RenewLease, NO_DEADLINE).await };
-                renewal = Some(spawn(renew));
-            }
-        }
         let lost = last.elapsed() > LOST_AFTER;
-        quorum.send_if_modified(|q| std::mem::replace(q, !lost) == lost);
+        set_quorum(!lost);
         let is_returning = !*recovered.borrow() || !lease.is_valid();
-        let interval = if lost || answer.is_ok() && is_returning {
-            RECOVERY_INTERVAL
+        if answer.is_some() && renewals.awaited_index().is_some() {
+            sleep_until(next).await;
+        } else if lost || answer.is_some() && is_returning {
+            tick(RECOVERY_INTERVAL).await;
         } else {
-            PROBE_INTERVAL
-        };
-        tick(interval).await;
+            tick(PROBE_INTERVAL).await;
+        }
     }
 }

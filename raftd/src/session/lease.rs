@@ -17,7 +17,8 @@
 //! The ReadIndex requests that every node sends several times a second (keepalive.rs) double as
 //! renewals.  Once the node has applied the index in the answer, its lease runs from the time when
 //! it sent the request.  The leader counts from when it received the request, and adds a margin
-//! (expiry.rs), so the holder always stops relying on its lease first.
+//! (expiry.rs), so the holder always stops relying on its lease first.  While the node is behind,
+//! both count its lock lease from an earlier time (renewals.rs).
 
 use crate::env::clock::boottime;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -36,12 +37,26 @@ pub struct Lease {
 }
 
 /// The time at which a renewal was sent.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SentAt(Duration);
 
 impl SentAt {
     pub fn now() -> SentAt {
         SentAt(now())
+    }
+
+    #[cfg(test)]
+    pub fn ago(age: Duration) -> SentAt {
+        SentAt(now().saturating_sub(age))
+    }
+
+    pub fn since(self, earlier: SentAt) -> Duration {
+        self.0.saturating_sub(earlier.0)
+    }
+
+    /// The time on the boot clock; None if that has failed.
+    pub fn boottime(self) -> Option<Duration> {
+        Some(self.0).filter(|at| *at < Duration::MAX)
     }
 }
 

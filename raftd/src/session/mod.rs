@@ -19,6 +19,7 @@
 //!
 //! ```text
 //! lease, keepalive  the holder's side of the leases, and the task that renews them
+//! renewals          from when each renewal counts, on both sides
 //! expiry            the leader's side: takes away what an unresponsive node holds
 //! locks             this node's lock requests
 //! commands          keeps the lock of a command until that has ended
@@ -32,4 +33,5 @@ pub mod expiry;
 pub mod keepalive;
 pub mod lease;
 pub mod locks;
+mod renewals;
 pub mod staleness;

@@ -123,7 +123,7 @@ impl Client {
         if !delegations.is_backlog_empty() {
             return false;
         }
-        let Some(permit) = self.speculation_permit(request.bulk.len(), request.deadline) else {
+        let Some(permit) = self.speculation_permit(request) else {
             return false;
         };
         let Some(mut order) = self.lock_for_speculation() else {
@@ -173,21 +173,27 @@ impl Client {
         order
     }
 
-    /// Reserves `bytes` in the proposer's queue.  At `SPECULATIVE_MAX` uncommitted operations it
-    /// blocks until half are done; None if that outlasts `deadline` or the delegation's lease.
-    fn speculation_permit(&self, bytes: usize, deadline: Instant) -> Option<Permit> {
+    /// Reserves room in the proposer's queue.  At `SPECULATIVE_MAX` uncommitted operations it blocks
+    /// until half are done; None if that outlasts the deadline or the delegation's lease.  Also None
+    /// for a write that is being paced, which must not block the mount's other requests.
+    fn speculation_permit(&self, request: &MutationRequest) -> Option<Permit> {
         let proposer = &self.mounts.proposer;
-        let has_space = |_: &Permit| proposer.queued() < SPECULATIVE_MAX;
-        if let Some(permit) = proposer.try_acquire(bytes).filter(has_space) {
+        let write = request.payload();
+        let has_space = proposer.queued() < SPECULATIVE_MAX;
+        if has_space && let Some(permit) = proposer.try_acquire_paced(write) {
             return Some(permit);
         }
         proposer.flush_batch();
+        if write.len > 0 && proposer.pacer.is_pacing() {
+            return None;
+        }
         let permit = async {
             proposer.wait_queued_at_most(SPECULATIVE_MAX / 2).await;
-            proposer.acquire(bytes).await
+            proposer.pace(write, request.deadline).await;
+            proposer.acquire(write.len).await
         };
-        let until = deadline.min(Instant::now() + self.mounts.ahead.delegations.lease.left());
-        wait(timeout_at(until, permit)).ok()
+        let lease_end = Instant::now() + self.mounts.ahead.delegations.lease.left();
+        wait(timeout_at(request.deadline.min(lease_end), permit)).ok()
     }
 
     /// Predicts the result of a mutation under a write delegation, proposes it, and replies without

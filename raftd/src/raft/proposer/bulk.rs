@@ -145,6 +145,10 @@ impl BulkWindow {
         }
     }
 
+    pub fn in_flight(&self) -> usize {
+        self.meter.lock().in_flight
+    }
+
     /// Counts `len` applied payload bytes of another node.  A write that has waited behind those is
     /// no measure of the latency without load.
     pub fn count_foreign(&self, len: u32) {

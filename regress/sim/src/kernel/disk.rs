@@ -70,6 +70,8 @@ pub(super) struct Disk {
     /// The average time of a sync is at least this, with or without a fault.
     latency_min: Duration,
     latency: Option<Duration>,
+    /// No sync that begins before this time ends before it.
+    stalled_until: Duration,
     slow_files: Option<(FileSet, Duration)>,
     /// By `Io`, the number of calls that are yet to fail.
     failures: [u32; 3],
@@ -356,7 +358,8 @@ fn sync(ino: Ino) -> Outcome {
             .max(disk.latency_min)
     });
     let began = stamp();
-    sched::sleep(latency * random::range(50..=150) as u32 / 100);
+    let stall = with(|k| k.disk().stalled_until).saturating_sub(crate::time::now());
+    sched::sleep(stall + latency * random::range(50..=150) as u32 / 100);
     with(|k| {
         let disk = k.disk();
         disk.check(Io::Sync)?;
@@ -486,6 +489,12 @@ pub fn set_latency_min(host: usize, latency: Duration) {
 /// Sets the average time of a sync.
 pub fn set_latency(host: usize, latency: Duration) {
     with(|k| k.disks[host].latency = Some(latency));
+}
+
+/// Holds up all syncs for `length`.
+pub fn stall(host: usize, length: Duration) {
+    let until = crate::time::now() + length;
+    with(|k| k.disks[host].stalled_until = until.max(k.disks[host].stalled_until));
 }
 
 /// Sets the average time of each call on these backing files.

@@ -29,6 +29,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(120);
 /// The probability that the bytes of one send arrive in two parts.
 const SPLIT: f64 = 0.02;
+/// The longest segment on a link with a limited rate.
+const SEGMENT_MAX: usize = 16 << 10;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Link {
@@ -45,6 +47,8 @@ pub(super) struct Network {
     pub listeners: BTreeMap<Vec<u8>, SocketId>,
     links: [[Link; HOSTS]; HOSTS],
     latencies: [[Option<Duration>; HOSTS]; HOSTS],
+    /// Bytes a second, for each connection.
+    rates: [[Option<u64>; HOSTS]; HOSTS],
     is_off: [bool; HOSTS],
 }
 
@@ -77,6 +81,8 @@ pub struct Route {
     pub window: usize,
     /// With the earliest time of arrival.
     in_flight: VecDeque<(Duration, Segment)>,
+    /// The end of the last segment's transmission.
+    busy_until: Duration,
     has_timer: bool,
     backoff: Duration,
     is_blackholed: bool,
@@ -88,6 +94,7 @@ impl Route {
             to,
             window: random::log_uniform(16 << 10, 1 << 20) as usize,
             in_flight: VecDeque::new(),
+            busy_until: Duration::ZERO,
             has_timer: false,
             backoff: Duration::ZERO,
             is_blackholed: false,
@@ -135,6 +142,13 @@ impl Kernel {
         }
         let from = self.sockets[id].host;
         let to = self.route(id).to;
+        while let Segment::Data(bytes, _) = &mut segment
+            && bytes.len() > SEGMENT_MAX
+            && self.net.rates[from][to].is_some()
+        {
+            let head = bytes.drain(..SEGMENT_MAX).collect();
+            self.enqueue(id, Segment::Data(head, None));
+        }
         let latency = self.net.latencies[from][to].unwrap_or(DEFAULT_LATENCY);
         let at = now() + latency * random::range(80..=120) as u32 / 100;
         self.route(id).in_flight.push_back((at, segment));
@@ -158,15 +172,24 @@ impl Kernel {
         } else {
             self.net.links[from][to]
         };
+        let rate = self.net.rates[from][to];
         self.route(id).has_timer = false;
         loop {
             let route = self.route(id);
             match (route.in_flight.front(), link) {
                 (None, _) => return,
                 (Some(&(at, _)), _) if at > now() => return self.transmit_at(id, at),
+                (_, Link::Up) if route.busy_until > now() => {
+                    let at = route.busy_until;
+                    return self.transmit_at(id, at);
+                }
                 (_, Link::Up) => {
                     route.backoff = Duration::ZERO;
                     let (_, segment) = route.in_flight.pop_front().expect("front");
+                    if let (Segment::Data(bytes, _), Some(rate)) = (&segment, rate) {
+                        let nanos = bytes.len() as u64 * 1_000_000_000 / rate;
+                        route.busy_until = now() + Duration::from_nanos(nanos);
+                    }
                     self.deliver(id, segment);
                 }
                 // A reset is not retransmitted.
@@ -200,6 +223,11 @@ pub fn set_link(from: usize, to: usize, link: Link) {
 
 pub fn set_latency(from: usize, to: usize, latency: Duration) {
     with(|k| k.net.latencies[from][to] = Some(latency));
+}
+
+/// Limits each connection to `rate` bytes a second.
+pub fn set_rate(from: usize, to: usize, rate: Option<u64>) {
+    with(|k| k.net.rates[from][to] = rate);
 }
 
 pub fn reset_connections(a: usize, b: usize) {

@@ -25,6 +25,8 @@ use std::time::Duration;
 const LINK_LATENCY: Duration = Duration::from_micros(100);
 /// One way.  With jitter, this stays within the round trip of 150 ms that dfs(7) requires.
 pub const LINK_LATENCY_MAX: Duration = ms(50);
+/// Bytes a second: the 8 Mbit/s that dfs(7) requires.
+pub const LINK_RATE_MIN: u64 = 1_000_000;
 /// A disk whose sync takes longer is not healthy.
 const DISK_LATENCY_MAX: Duration = ms(50);
 
@@ -48,6 +50,8 @@ pub enum Fault {
     Cut(Links),
     Reject(Links),
     Delay(Links, Duration),
+    /// Bytes a second.
+    Narrow(Links, u64),
     SlowDisk(usize, Duration),
     SlowFiles(usize, disk::FileSet, Duration),
     /// Another program leaves this many bytes free.
@@ -61,6 +65,7 @@ pub enum Fault {
     KillRaftd(usize),
     Pause(usize, Duration),
     Suspend(usize, Duration),
+    StalledDisk(usize, Duration),
     Reset(usize, usize),
     DeadConnections(usize, usize),
     /// Affects all connections that the first host has opened to the second, and no others.
@@ -95,6 +100,8 @@ impl Fault {
             Fault::Cut(_) => "links drop packets",
             Fault::Reject(_) => "links reject packets",
             Fault::Delay(..) => "delay",
+            Fault::Narrow(..) => "narrow links",
+            Fault::StalledDisk(..) => "stalled disk",
             Fault::SlowDisk(..) => "slow disk",
             Fault::SlowFiles(..) => "slow backing files",
             Fault::FullDisk(..) => "full disk",
@@ -144,10 +151,20 @@ impl Faults {
         (state.unwrap_or(Link::Up), latency.unwrap_or(LINK_LATENCY))
     }
 
+    fn rate(&self, link: (usize, usize)) -> Option<u64> {
+        self.newest(|fault| match fault {
+            Fault::Narrow(links, rate) if links.contains(&link) => Some(*rate),
+            _ => None,
+        })
+    }
+
     /// Whether the network between two hosts meets the requirements of dfs(7).
     pub fn are_connected(&self, a: usize, b: usize) -> bool {
         let works = |link| matches!(self.link(link), (Link::Up, t) if t <= LINK_LATENCY_MAX);
-        works((a, b)) && works((b, a))
+        let is_wide = |link| self.rate(link).is_none_or(|rate| rate >= LINK_RATE_MIN);
+        [(a, b), (b, a)]
+            .into_iter()
+            .all(|link| works(link) && is_wide(link))
     }
 
     pub fn is_down(&self, host: usize) -> bool {
@@ -175,6 +192,11 @@ impl Faults {
                     let (state, latency) = self.link((from, to));
                     net::set_latency(from, to, latency);
                     net::set_link(from, to, state);
+                }
+            }
+            Fault::Narrow(ref links, _) => {
+                for &(from, to) in links {
+                    net::set_rate(from, to, self.rate((from, to)));
                 }
             }
             Fault::SlowDisk(host, _) => {

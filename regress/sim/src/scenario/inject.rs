@@ -39,6 +39,7 @@ impl Cluster {
             Fault::KillRaftd(host) => self.node(host).host.kill_raftd(),
             Fault::Pause(host, length) => self.node(host).host.pause(length),
             Fault::Suspend(host, length) => self.node(host).host.suspend(length),
+            Fault::StalledDisk(host, length) => disk::stall(host, length),
             Fault::Reset(a, b) => net::reset_connections(a, b),
             Fault::DeadConnections(a, b) => net::blackhole_connections(a, b),
             Fault::DeadOutgoing(from, to) => net::blackhole_outgoing(from, to),
@@ -56,7 +57,9 @@ impl Cluster {
     /// Tells the checkers about the consequences of `fault` that outlast it.
     fn record(&self, fault: &Fault) {
         match *fault {
-            Fault::Pause(host, length) | Fault::Suspend(host, length) => {
+            Fault::Pause(host, length)
+            | Fault::Suspend(host, length)
+            | Fault::StalledDisk(host, length) => {
                 let node = self.node(host);
                 let until = node.state().frozen_until.max(now() + length);
                 node.edit().frozen_until = until;

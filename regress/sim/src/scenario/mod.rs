@@ -25,6 +25,7 @@
 //! | `liveness` | checks that a healthy majority serves while faults are active |
 //! | `convergence` | checks the cluster after all faults are healed |
 //! | `space` | sets limits; checks that space stops no node, and comes back |
+//! | `unequal` | checks the times of a follower with a slower link or disk |
 //! | `named` | scripted regression tests |
 
 mod cluster;
@@ -39,6 +40,7 @@ mod node;
 mod operator;
 mod schedule;
 mod space;
+mod unequal;
 
 use crate::random::{below, chance, millis};
 use crate::report::count;
@@ -67,6 +69,9 @@ pub fn run() {
     schedule::run(&cluster);
     operator.stop();
     cluster.finish();
+    if !has_small_disks() && chance(0.3) {
+        unequal::run_any(&cluster);
+    }
     // A forced recovery may lose data, so it follows the checks of the workload.
     if chance(0.08) {
         cluster.force_recovery();

@@ -16,7 +16,9 @@
 //! rarely produce.  Each fault has its own length, so those of several steps overlap.
 
 use super::cluster::Cluster;
-use super::fault::{Fault, FaultId, LINK_LATENCY_MAX, Links, Outage, around, between, one_way};
+use super::fault::{
+    Fault, FaultId, LINK_LATENCY_MAX, LINK_RATE_MIN, Links, Outage, around, between, one_way,
+};
 use super::{choose, ms, secs, subset};
 use crate::kernel::disk::{Area, FileSet, Io, wait_for_sync};
 use crate::kernel::now;
@@ -54,7 +56,9 @@ const STEPS: &[Step] = &[
     Schedule::dead_connections,
     Schedule::delay,
     Schedule::far_holder,
+    Schedule::narrow_links,
     Schedule::slow_disk,
+    Schedule::stalled_disk,
     Schedule::slow_files,
     Schedule::full_disk,
     Schedule::failing_disk,
@@ -297,6 +301,16 @@ impl Schedule {
         if chance(0.5) {
             self.cluster.check_liveness();
         }
+    }
+
+    /// Gives one node a link that is near the required rate, or far below it.
+    fn narrow_links(&mut self, host: usize) {
+        let percent = *pick(&[range(100..=300), range(5..=100)]);
+        self.begin(Fault::Narrow(around(host), LINK_RATE_MIN * percent / 100));
+    }
+
+    fn stalled_disk(&mut self, host: usize) {
+        self.cluster.inject(Fault::StalledDisk(host, length()));
     }
 
     fn slow_disk(&mut self, host: usize) {

@@ -44,6 +44,7 @@ mod resync;
 mod shared_disk;
 mod snapshots;
 mod test_file;
+mod unequal;
 mod writeback;
 
 use super::cluster::Cluster;
@@ -77,6 +78,7 @@ pub fn all() -> Vec<Scenario> {
         queues::SCENARIOS,
         resync::SCENARIOS,
         snapshots::SCENARIOS,
+        unequal::SCENARIOS,
         writeback::SCENARIOS,
     ];
     lists.concat()
