@@ -18,7 +18,7 @@
 use super::gates::GateState;
 use super::request::MutationRequest;
 use super::{Client, FsResult};
-use crate::env::clock::{Instant, timeout};
+use crate::env::clock::{Instant, tick, timeout};
 use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
 use crate::raft::read_lease::{HeldLease, Release, now};
@@ -30,6 +30,12 @@ use futures_util::future::{FutureExt, join};
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// The time that fused needs before a deadline to do without a read barrier.
+const FALLBACK_TIME: Duration = Duration::from_secs(2);
+/// How often a request that waits on a stalled node checks whether that still holds.
+const STALL_CHECK: Duration = Duration::from_millis(250);
 
 /// Whether a lookup has passed a read barrier, after which any result is current.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,16 +55,26 @@ impl Client {
     }
 
     /// Awaits a read barrier, but fails once the quorum is lost: fused can then do without it.
-    /// A mount with `wait yes` keeps waiting.
+    /// A mount with `wait yes` keeps waiting.  So does a node that only cannot apply what is
+    /// committed, as it would if it were slow, until it is too close to the `deadline`.
     pub(super) async fn unless_quorum_lost(
         &self,
         barrier: impl Future<Output = FsResult<()>>,
+        deadline: Instant,
     ) -> FsResult<()> {
         let mut quorum = self.mounts.quorum.clone();
+        let lost = async {
+            while quorum.wait_for(|&has| !has).await.is_ok()
+                && self.mounts.is_stalled()
+                && Instant::now() + FALLBACK_TIME < deadline
+            {
+                tick(STALL_CHECK).await;
+            }
+        };
         tokio::select! {
             biased;
             passed = barrier => passed,
-            _ = quorum.wait_for(|&has| !has), if !self.conf.wait => Err(FsError::NoQuorum),
+            () = lost, if !self.conf.wait => Err(FsError::NoQuorum),
         }
     }
 
@@ -83,7 +99,7 @@ impl Client {
                 scope.access
             };
             let barrier = self.pass_barrier(id, &inodes, deadline);
-            if let Err(e) = self.unless_quorum_lost(barrier).await {
+            if let Err(e) = self.unless_quorum_lost(barrier, deadline).await {
                 return self.reply(id, 0, Err(e));
             }
         }
@@ -104,7 +120,7 @@ impl Client {
             if !self.to_global_ino(ino).is_ok_and(is_covered) {
                 let inodes = self.to_inode_set([ino]);
                 let barrier = self.pass_barrier(id, &inodes, deadline);
-                self.unless_quorum_lost(barrier).await?;
+                self.unless_quorum_lost(barrier, deadline).await?;
             }
             match self.pending_inode(&op) {
                 Some(ino) => self.wait_pending(id, ino, deadline).await,
@@ -143,8 +159,8 @@ impl Client {
             {
                 return Ok(true);
             }
-            self.unless_quorum_lost(self.pass_name_barrier(id, parent, &name, deadline))
-                .await?;
+            let barrier = self.pass_name_barrier(id, parent, &name, deadline);
+            self.unless_quorum_lost(barrier, deadline).await?;
             self.try_lookup(id, (parent, &name), Barrier::Passed, deadline)
                 .await
         };

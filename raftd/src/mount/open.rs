@@ -56,7 +56,7 @@ impl Client {
         deadline: Instant,
     ) {
         let barrier = self.pass_name_barrier(id, parent, &name, deadline);
-        let passed = self.unless_quorum_lost(barrier).await;
+        let passed = self.unless_quorum_lost(barrier, deadline).await;
         let index = self.applied();
         if let Err(e) = passed {
             return self.reply(id, index, Err(e));

@@ -29,6 +29,7 @@ use crate::raft::read_index::ReadIndex;
 use common::fs::SessionId;
 use common::log_info;
 use common::timing::{PROBE_INTERVAL, PROBE_TIMEOUT};
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -76,6 +77,7 @@ pub async fn probe(
 ) {
     let mut last = Instant::now();
     let mut applied = read_barrier.last_applied();
+    let mut was_answered = false;
     let mut renewals = Renewals::default();
     let mut revival: Option<JoinHandle<_>> = None;
     let set_quorum = |has: bool| quorum.send_if_modified(|q| std::mem::replace(q, has) != has);
@@ -84,7 +86,21 @@ pub async fn probe(
         let start = renewals.start_for(sent, &lease);
         let age = start.map(|start| sent.since(start));
         let deadline = Instant::now() + PROBE_TIMEOUT;
-        let answer = read_barrier.renew(age, deadline).await;
+        // A node whose disk has stood still serves as soon as that moves, even during a request.
+        let resume = async {
+            if let Some(index) = renewals.awaited_index().filter(|_| was_answered)
+                && read_barrier.wait_applied(index, deadline).await.is_ok()
+            {
+                set_quorum(true);
+            }
+            pending().await
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = read_barrier.renew(age, deadline) => answer,
+            never = resume => never,
+        };
+        was_answered = answer.is_some();
         if let Some(index) = answer {
             renewals.answered(Barrier { index, sent, start }, &lease);
         }
@@ -96,7 +112,6 @@ pub async fn probe(
             && read_barrier.wait_applied(index, next).await.is_ok()
             && let Some(barrier) = renewals.take_applied()
         {
-            // At once, so that a node whose disk has stood still serves as soon as that moves.
             if answer.is_some() {
                 last = Instant::now();
                 set_quorum(true);

@@ -20,6 +20,8 @@ a mount it slows nobody."""
 # setup: grep -q '^net=netns' "$CLUSTER/cluster" || skip "no network namespaces"
 # setup: ctl slow 20 3 || skip "no tbf queueing discipline"
 
+import contextlib
+import errno
 import fcntl
 import os
 import re
@@ -27,7 +29,7 @@ import subprocess
 from collections.abc import Callable
 
 from files import does
-from nodes import MOUNTS, A, B, C, check, eventually, get, put, same, write
+from nodes import MOUNTS, A, B, C, check, eventually, fails, get, put, same, write
 from restarts import Worker, ctl, logged, make_leader, pids
 
 MIB = 1 << 20
@@ -43,7 +45,7 @@ def received() -> int:
 
 def paced_seconds(node: int) -> float:
     pattern = rb'dfsd_peer_paced_seconds_total\{peer="3"\} (\S+)'
-    return float(re.search(pattern, does(node, "metrics"))[1])
+    return float(re.search(pattern, does(node, "show", "metrics"))[1])
 
 
 def in_pieces(size: int) -> Callable[[int, str], None]:
@@ -101,10 +103,12 @@ eventually(lambda: is_granted(rival), "the node keeps its lock")
 writer.finish()
 ctl("heal")
 ctl("wait", 3)
-os.close(holder)
+fails(errno.EIO, os.write, holder, b"late")
+with contextlib.suppress(OSError):
+    os.close(holder)
 os.close(rival)
 
-eventually(lambda: logged(1, "no longer pacing") == logged(1, PACING))
+eventually(lambda: logged(1, "node 3: no longer pacing") == logged(1, PACING))
 subprocess.run(["umount", "-i", "-n", "-c", "-f", "-l", C], check=True)
 eventually(lambda: b"detached" in does(3, "show", "mounts"))
 ctl("slow", 20, 3)

@@ -52,7 +52,7 @@ const PACING_SINCE: u16 = 20;
 const IDLE: Duration = Duration::from_secs(1);
 /// A write that waits for the floor checks it at least this often.
 const RECHECK: Duration = Duration::from_millis(250);
-/// Pacing is logged once writes have waited this long in all.  Shorter waits occur at equal speeds.
+/// Pacing is logged once writes have waited this long for a peer.  Equal nodes cause brief waits.
 const LOG_AFTER: Duration = Duration::from_secs(1);
 /// Pacing has ended when no write has waited for this long.
 const ENDS_AFTER: Duration = Duration::from_secs(5);
@@ -89,17 +89,23 @@ struct State {
     /// When a bulk write last asked for admission.
     wanted_at: Option<Instant>,
     refreshed_at: Instant,
-    episode: Option<Episode>,
-    /// How long writes have waited for each peer.
-    waited: BTreeMap<NodeId, Duration>,
+    waits: BTreeMap<NodeId, Waits>,
 }
 
-/// Waits that follow each other within ENDS_AFTER.
-struct Episode {
-    waited: Duration,
-    ends_at: Instant,
-    /// The peers that it has been logged for.
-    logged: Vec<NodeId>,
+/// How long writes have waited for one peer.
+#[derive(Default)]
+struct Waits {
+    total: Duration,
+    /// The sum of the latest waits, which have followed each other within ENDS_AFTER.
+    recent: Duration,
+    /// When those stop being recent.
+    ends_at: Option<Instant>,
+}
+
+impl Waits {
+    fn is_pacing(&self) -> bool {
+        self.recent >= LOG_AFTER
+    }
 }
 
 impl State {
@@ -123,40 +129,41 @@ impl State {
         self.refreshed_at = now;
     }
 
-    /// The peer that a bulk write of `len` bytes has to wait for, if any.
+    /// The peer that a bulk write of `len` bytes has to wait for, if any; of several, the slowest.
     fn awaited_peer(&mut self, len: usize, in_flight: usize, now: Instant) -> Option<NodeId> {
         if self.floor.wait(now).is_zero() {
             return None;
         }
         let written = self.history.total() + in_flight as u64;
-        let mut windows = self.windows.iter();
-        let full = windows.find(|(_, window)| !window.has_room(written, len as u64));
-        full.map(|(node, _)| *node)
+        let windows = self.windows.iter();
+        let full = windows.filter(|(_, window)| !window.has_room(written, len as u64));
+        let slowest = full.min_by_key(|(_, window)| window.limit());
+        slowest.map(|(node, _)| *node)
     }
 
     /// Records that a write has waited for `node`, and logs that if it is no longer brief.
     fn note_wait(&mut self, node: NodeId, waited: Duration, now: Instant) {
-        *self.waited.entry(node).or_default() += waited;
-        let episode = self.episode.get_or_insert_with(|| Episode {
-            waited: Duration::ZERO,
-            ends_at: now,
-            logged: Vec::new(),
-        });
-        episode.waited += waited;
-        episode.ends_at = now + ENDS_AFTER;
-        if episode.waited >= LOG_AFTER && !episode.logged.contains(&node) {
-            episode.logged.push(node);
+        let waits = self.waits.entry(node).or_default();
+        let was_pacing = waits.is_pacing();
+        waits.total += waited;
+        waits.recent += waited;
+        waits.ends_at = Some(now + ENDS_AFTER);
+        if waits.is_pacing() && !was_pacing {
             log_info!("node {node}: behind: pacing bulk writes");
         }
     }
 
-    /// Ends the episode if that is due; otherwise returns when to try again.
-    fn end_episode(&mut self, now: Instant) -> Option<Instant> {
-        let ended = self.episode.take_if(|episode| episode.ends_at <= now);
-        for node in ended.into_iter().flat_map(|episode| episode.logged) {
-            log_info!("node {node}: no longer pacing bulk writes");
+    /// Forgets the waits that are no longer recent.  Returns when to call this again.
+    fn expire_waits(&mut self, now: Instant) -> Option<Instant> {
+        for (node, waits) in &mut self.waits {
+            if waits.ends_at.take_if(|at| *at <= now).is_some() {
+                if waits.is_pacing() {
+                    log_info!("node {node}: no longer pacing bulk writes");
+                }
+                waits.recent = Duration::ZERO;
+            }
         }
-        self.episode.as_ref().map(|episode| episode.ends_at)
+        self.waits.values().filter_map(|waits| waits.ends_at).min()
     }
 }
 
@@ -173,8 +180,7 @@ impl Pacer {
                 commit_latency: Duration::ZERO,
                 wanted_at: None,
                 refreshed_at: now,
-                episode: None,
-                waited: BTreeMap::new(),
+                waits: BTreeMap::new(),
             }),
             turn: tokio::sync::Mutex::default(),
             progressed: Notify::new(),
@@ -227,6 +233,8 @@ impl Pacer {
             let _ = timeout_at(until.min(now + pause), self.progressed.notified()).await;
             let mut state = self.state.lock();
             state.note_wait(node, now.elapsed(), Instant::now());
+            // That task also ends the waits.
+            self.poll_due.notify_one();
         }
     }
 
@@ -260,14 +268,12 @@ impl Pacer {
 
     /// Whether writes are being paced for more than a moment.
     pub fn is_pacing(&self) -> bool {
-        let state = self.state.lock();
-        let episode = state.episode.as_ref();
-        episode.is_some_and(|episode| !episode.logged.is_empty())
+        self.state.lock().waits.values().any(Waits::is_pacing)
     }
 
     /// How long this node's writes have waited for `node` in all.
     pub fn waited_for(&self, node: NodeId) -> Duration {
         let state = self.state.lock();
-        state.waited.get(&node).copied().unwrap_or_default()
+        state.waits.get(&node).map_or(Duration::ZERO, |it| it.total)
     }
 }

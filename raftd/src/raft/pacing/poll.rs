@@ -45,7 +45,7 @@ impl Pacer {
             for (node, index) in self.take_due(&mut asked, now) {
                 requests.push(ask(&self.peers, node, index).map(move |answer| (node, answer)));
             }
-            let ends_at = self.state.lock().end_episode(now);
+            let ends_at = self.state.lock().expire_waits(now);
             tokio::select! {
                 Some((node, answer)) = requests.next() => {
                     asked.remove(&node);

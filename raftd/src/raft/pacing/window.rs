@@ -120,10 +120,15 @@ impl PeerWindow {
         self.round_trip = round_trip;
     }
 
+    /// The position at which the window ends.
+    pub fn limit(&self) -> u64 {
+        self.applied + self.size
+    }
+
     /// Whether `len` more bytes may be proposed, after all up to the position `written`.
     pub fn has_room(&self, written: u64, len: u64) -> bool {
         let lacks = written.saturating_sub(self.applied);
-        !self.has_readers || lacks < WINDOW_MIN || lacks + len <= self.size
+        !self.has_readers || lacks < WINDOW_MIN || written + len <= self.limit()
     }
 
     /// The index whose apply the peer is to report next; None if it need not be asked yet.

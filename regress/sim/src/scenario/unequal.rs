@@ -289,6 +289,15 @@ impl<'a> Unequal<'a> {
         let length = secs(15);
         let end = now() + length;
         self.cluster.inject(Fault::StalledDisk(host, length));
+        // By then the node's read lease has ended.
+        sleep(secs(2));
+        let mount = self.slow.clone();
+        let ino = self.ino;
+        let reader = self.slow.host.spawn("reader", move || {
+            mount
+                .wait(mount.start(FsOp::GetattrLeased { ino }))
+                .map(drop)
+        });
         let has_rival = chance(0.5);
         if has_rival {
             self.expect_takeover();
@@ -302,6 +311,10 @@ impl<'a> Unequal<'a> {
         sleep(ms(50));
         if let Err(e) = call(&self.slow, walk(InodeNo::ROOT, NAME)) {
             self.complain(format!("a read fails although the disk moves again: {e:?}"));
+        }
+        let waited = reader.join().unwrap();
+        if waited.is_err() && self.slow.conf.timeout >= TIMEOUT {
+            self.complain(format!("a read does not wait for the disk: {waited:?}"));
         }
         writer.stop();
         if !has_rival && !self.slow.holds_lock(self.ino, OWNER) {
