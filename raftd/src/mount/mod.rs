@@ -105,6 +105,8 @@ use self::prospect::Prospect;
 use crate::env::clock::Instant;
 use crate::env::task::spawn;
 use crate::meta::View;
+use crate::peer::wire::Progress;
+use crate::raft::pacing::poll::ANSWER_WITHIN;
 use crate::raft::proposer::{ClientId, Proposer};
 use crate::raft::read_index::ReadIndex;
 use crate::raft::read_lease::LocalChange;
@@ -361,10 +363,20 @@ impl Mounts {
         table.values().filter(|c| !c.is_dfsctl()).cloned().collect()
     }
 
-    /// Whether programs can read from this node: it has a mount, and is neither in a resync nor so
-    /// stalled or cut off that their calls fail anyway.
-    pub fn has_readers(&self) -> bool {
-        !self.kernel_clients().is_empty() && !self.store.is_resyncing() && *self.quorum.borrow()
+    /// Answers a peer that paces its writes, once entry `index` is applied.  This node has readers
+    /// if it has a mount, unless their calls cannot succeed anyway: in a resync or without a quorum.
+    pub async fn progress(&self, index: u64) -> Progress {
+        let has_readers = !self.kernel_clients().is_empty()
+            && !self.store.is_resyncing()
+            && *self.quorum.borrow();
+        if has_readers {
+            let deadline = Instant::now() + ANSWER_WITHIN;
+            let _ = self.read_barrier.wait_applied(index, deadline).await;
+        }
+        Progress {
+            applied: self.read_barrier.last_applied(),
+            has_readers,
+        }
     }
 
     /// Reads the metadata, including the changes that were acknowledged before their commit.

@@ -21,7 +21,6 @@ use crate::peer::frame::Conn;
 use crate::peer::server::{Accepted, Handler};
 use crate::peer::wire::{Denied, PeerMsg, RequestId};
 use crate::raft::inbound::Inbound;
-use crate::raft::pacing;
 use crate::raft::read_index::grant_lease;
 use crate::raft::transfer::{self, Target};
 use crate::repair::{source, verify};
@@ -247,11 +246,7 @@ async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<Peer
             let excluded = consensus.read_barrier.answer_announcement(peer, &op).await;
             excluded.map(PeerMsg::ChangeAnnounced)
         }
-        PeerMsg::AwaitApplied(index) => {
-            let has_readers = node.mounts.has_readers();
-            let progress = pacing::poll::answer(&consensus.read_barrier, index, has_readers);
-            Some(PeerMsg::Progress(progress.await))
-        }
+        PeerMsg::AwaitApplied(index) => Some(PeerMsg::Progress(node.mounts.progress(index).await)),
         PeerMsg::CanReach(node) => Some(PeerMsg::CanReachRep(peers.is_reachable(node).await)),
         PeerMsg::Locate(addr) => peers.locate(peer, addr).await.map(PeerMsg::Located),
         PeerMsg::Margin(demand) => Some(PeerMsg::MarginRep(node.own_margin(demand))),

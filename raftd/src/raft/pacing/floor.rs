@@ -78,11 +78,11 @@ mod tests {
         let mut rates = vec![0.0; nodes];
         for millis in 0..100_000 {
             let now = start + Duration::from_millis(millis);
-            for node in 0..nodes {
+            for (node, rate) in rates.iter_mut().enumerate() {
                 floors[node].count_foreign(unpaced / 1000);
                 if floors[node].wait(now).is_zero() {
                     floors[node].count(len as usize);
-                    rates[node] += f64::from(len) / 100.0;
+                    *rate += f64::from(len) / 100.0;
                     for other in (0..nodes).filter(|other| *other != node) {
                         floors[other].count_foreign(len);
                     }

@@ -18,7 +18,6 @@ use super::Pacer;
 use crate::env::clock::{Instant, sleep, sleep_until, timeout};
 use crate::peer::Peers;
 use crate::peer::wire::{PeerMsg, Progress};
-use crate::raft::read_index::ReadIndex;
 use common::fs::NodeId;
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -27,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A peer answers after this long even if it has not applied the entry.
-const ANSWER_WITHIN: Duration = Duration::from_millis(500);
+pub const ANSWER_WITHIN: Duration = Duration::from_millis(500);
 /// A peer that is still connected counts as unreachable after this long without an answer.  The
 /// writes of a single unpaced second can keep a slow peer busy for a minute.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
@@ -101,16 +100,4 @@ async fn ask(peers: &Peers, node: NodeId, index: u64) -> Option<Progress> {
         }
     };
     timeout(UNREACHABLE_AFTER, answer).await.ok().flatten()
-}
-
-/// Answers a peer's request to report the apply of entry `index`.
-pub async fn answer(read_index: &ReadIndex, index: u64, has_readers: bool) -> Progress {
-    if has_readers {
-        let deadline = Instant::now() + ANSWER_WITHIN;
-        let _ = read_index.wait_applied(index, deadline).await;
-    }
-    Progress {
-        applied: read_index.last_applied(),
-        has_readers,
-    }
 }

@@ -70,10 +70,11 @@ mod tests {
     fn is_small(small: &mut SmallWrites, file: u64, len: usize, now: Instant) -> bool {
         let file = Some(InodeNo(file));
         let write = Write { file, len };
-        small
-            .includes(write, now)
-            .then(|| small.count(write))
-            .is_some()
+        let is_small = small.includes(write, now);
+        if is_small {
+            small.count(write);
+        }
+        is_small
     }
 
     #[test]

@@ -166,7 +166,8 @@ impl<'a> Unequal<'a> {
                 if is_stopped.load(Ordering::Relaxed) {
                     break;
                 }
-                let (byte, len) = (number as u8, WRITE_MAX as _);
+                let byte = number as u8;
+                let len = WRITE_MAX as u64;
                 let (op, data) = write(ino, Run { byte, len }, 0, false, false);
                 pending.push_back(client.send(op, data, ChannelKind::Control));
                 if pending.len() > 32
