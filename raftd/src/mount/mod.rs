@@ -37,6 +37,7 @@
 //! | `open`, `orphan` | open files; the release of unlinked ones |
 //! | `absence` | unlinked files while this node is stopped or stalled |
 //! | `write`, `multi_entry` | mutations; those that take several log entries |
+//! | `backlog` | mutations that wait for the pacing or for a permit |
 //! | `writeback` | the remote changes that the writeback of a mapping must not undo |
 //! | `mapping_conflicts` | files that two mounts change through mappings, without write locks |
 //! | `group` | the group of a new inode |
@@ -56,6 +57,7 @@
 mod absence;
 mod ahead;
 mod atime;
+mod backlog;
 mod backpressure;
 mod cache_lease;
 mod channel;
@@ -103,6 +105,8 @@ use self::prospect::Prospect;
 use crate::env::clock::Instant;
 use crate::env::task::spawn;
 use crate::meta::View;
+use crate::peer::wire::Progress;
+use crate::raft::pacing::poll::ANSWER_WITHIN;
 use crate::raft::proposer::{ClientId, Proposer};
 use crate::raft::read_index::ReadIndex;
 use crate::raft::read_lease::LocalChange;
@@ -257,10 +261,12 @@ pub struct Client {
     handles: AtomicU64,
     /// What to add to `handles` for the number of open files, as of fused's last `LeaseUse`.
     unpinned_opens: AtomicI64,
-    /// Mutations that wait for a permit of the proposer's window, in order.
+    /// Mutations that wait for the pacing or a permit of the proposer's window, in order.
     backlog: Mutex<VecDeque<Mutation>>,
     backlogged: Notify,
     backlog_shrunk: Condvar,
+    /// Signalled when the backlog blocks a channel of fused.
+    backlog_full: Notify,
     /// The number of mutations that have left the backlog.
     backlog_left: watch::Sender<u64>,
     unanswered: Unanswered,
@@ -355,6 +361,22 @@ impl Mounts {
     fn kernel_clients(&self) -> Vec<Arc<Client>> {
         let table = self.table.read();
         table.values().filter(|c| !c.is_dfsctl()).cloned().collect()
+    }
+
+    /// Answers a peer that paces its writes, once entry `index` is applied.  This node has readers
+    /// if it has a mount, unless their calls cannot succeed anyway: in a resync or without a quorum.
+    pub async fn progress(&self, index: u64) -> Progress {
+        let has_readers = !self.kernel_clients().is_empty()
+            && !self.store.is_resyncing()
+            && *self.quorum.borrow();
+        if has_readers {
+            let deadline = Instant::now() + ANSWER_WITHIN;
+            let _ = self.read_barrier.wait_applied(index, deadline).await;
+        }
+        Progress {
+            applied: self.read_barrier.last_applied(),
+            has_readers,
+        }
     }
 
     /// Reads the metadata, including the changes that were acknowledged before their commit.
@@ -454,6 +476,7 @@ impl Mounts {
             backlog: Mutex::default(),
             backlogged: Notify::new(),
             backlog_shrunk: Condvar::new(),
+            backlog_full: Notify::new(),
             backlog_left: watch::Sender::new(0),
             unanswered: Unanswered::default(),
             latency_queries: LatencyQueries::default(),

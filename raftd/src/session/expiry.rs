@@ -23,9 +23,13 @@
 //! open files  the node is presumed dead                     EvictSession (fs/session.rs)
 //! ```
 //!
-//! A node that applies nothing, because its disk is stalled or the log does not reach it, may still
-//! ask for renewals, but can use none.  The leader ignores them, which leads to the expiry: after
-//! STALLED_HOLDER_MAX if another node waits for its delegation, and after its lease if it has locks.
+//! Each request says from when it renews the lock lease, if at all (renewals.rs).  So a node that
+//! lags beyond its lease loses its locks as soon after the end of that lease as a dead one does.
+//!
+//! A node that applies nothing, because its disk is stalled or the log does not reach it, can use no
+//! renewal of its delegation.  If another node waits for that, the leader ignores its requests after
+//! STALLED_HOLDER_MAX.  The requests of release 0.4.0 name no start, so the leader likewise ignores
+//! them once such a node has locks and has been stalled for its lease.
 //!
 //! Renewals are not logged, so a new leader first gives every node a full lease.  So does one that
 //! was stalled or without a quorum.  Until a decision in this table is applied, the leader answers
@@ -57,7 +61,7 @@ use std::time::Duration;
 
 /// How long an awaited holder may be behind the leader without applying any entry.
 const STALLED_HOLDER_MAX: Duration = Duration::from_secs(10);
-/// What a locker may be behind beyond its lease.  The leader learns of its progress only by pings.
+/// How long a locker of release 0.4.0 may be stalled beyond its lease; only pings show its progress.
 const STALLED_LOCKER_SLACK: Duration = Duration::from_secs(3);
 /// How often the leader checks the leases.
 const TICK: Duration = Duration::from_millis(500);
@@ -91,6 +95,8 @@ pub struct Liveness {
 #[derive(Default)]
 struct Renewals {
     last_contact: HashMap<NodeId, Duration>,
+    /// For each node, the latest time from which it may count its lock lease.
+    lease_start: HashMap<NodeId, Duration>,
     /// The sessions whose locks are being expired, with their node and the time of the proposal.
     expiring: HashMap<SessionId, (NodeId, Duration)>,
     /// The sessions that are being evicted, with their node and the time of the proposal.
@@ -109,15 +115,27 @@ struct Renewals {
 }
 
 impl Liveness {
-    /// Records a ReadIndex request of `node`, and returns whether to answer it, which renews its
-    /// leases.  Not while an expiry, revocation or eviction for the node is yet to be applied.
-    /// The request of a stalled holder is neither recorded nor answered.
-    pub fn renew(&self, node: NodeId) -> bool {
+    /// Records a ReadIndex request of release 0.4.0, which renews the leases of `node` in full
+    /// unless that is stalled.  Returns whether to answer it.
+    pub fn renew_in_full(&self, node: NodeId) -> bool {
+        let is_stalled = self.table.lock().is_stalled_locker(node);
+        !is_stalled && self.renew(node, Some(Duration::ZERO))
+    }
+
+    /// Records a ReadIndex request of `node`, which renews its lock lease from `age` ago, if at all.
+    /// Returns whether to answer it.  Not while an expiry, revocation or eviction for the node is
+    /// yet to be applied.  The request of a stalled holder is neither recorded nor answered.
+    pub fn renew(&self, node: NodeId, age: Option<Duration>) -> bool {
         let mut table = self.table.lock();
         if table.is_stalled_holder(node) {
             return false;
         }
-        table.last_contact.insert(node, now());
+        let now = now();
+        table.last_contact.insert(node, now);
+        if let Some(age) = age {
+            let start = table.lease_start.entry(node).or_default();
+            *start = now.saturating_sub(age).max(*start);
+        }
         let decisions = [&table.expiring, &table.revoking, &table.evicting];
         let mut pending = decisions.into_iter().flat_map(HashMap::values);
         !pending.any(|(of, _)| *of == node)
@@ -166,8 +184,8 @@ impl Renewals {
         self.leads = self.leads.map(|(term, _)| (term, now));
     }
 
-    /// Whether to propose now to release the session's locks: its node has been silent, after
-    /// `since`, for its lease plus a margin.  The decision is recorded and final, and is proposed
+    /// Whether to propose now to release the session's locks: its lease plus a margin has passed,
+    /// counted from `since` at the earliest.  The decision is recorded and final, and is proposed
     /// again until it is applied.
     fn decide_lock_expiry(
         &mut self,
@@ -177,11 +195,11 @@ impl Renewals {
         now: Duration,
     ) -> bool {
         let node = session.node;
-        let contact = self.last_contact.get(&node).copied().unwrap_or_default();
+        let start = self.lease_start.get(&node).copied().unwrap_or_default();
         let limit = lock_expiry(session.lease);
         let expires = match self.expiring.get(&id) {
             Some((_, at)) => now.saturating_sub(*at) > EXPIRE_AGAIN,
-            None => now.saturating_sub(contact.max(since)) > limit,
+            None => now.saturating_sub(start.max(since)) > limit,
         };
         if expires {
             self.expiring.insert(id, (node, now));
@@ -209,17 +227,24 @@ impl Renewals {
         self.wanted.get(&node).is_some_and(is_recent)
     }
 
-    /// Whether `node` has applied nothing for too long while it has locks, or a delegation that
-    /// another node awaits.  Measured at the last check, so that a stall of the leader does not
-    /// count.
+    /// How long `node` has been behind without applying anything.  Measured at the last check, so
+    /// that a stall of the leader does not count.
+    fn stalled_for(&self, node: NodeId) -> Duration {
+        let since = self.behind.get(&node).map(|(_, since)| *since);
+        self.checked_at
+            .saturating_sub(since.unwrap_or(Duration::MAX))
+    }
+
+    /// Whether `node` has locks, and has been stalled for longer than its lease.
+    fn is_stalled_locker(&self, node: NodeId) -> bool {
+        let limit = |lease: &Duration| lease.saturating_add(STALLED_LOCKER_SLACK);
+        let lease = self.lockers.get(&node);
+        lease.is_some_and(|lease| self.stalled_for(node) > limit(lease))
+    }
+
+    /// Whether `node` has been stalled for too long while another node awaits its delegation.
     fn is_stalled_holder(&self, node: NodeId) -> bool {
-        let Some((_, since)) = self.behind.get(&node) else {
-            return false;
-        };
-        let stalled_for = self.checked_at.saturating_sub(*since);
-        let exceeds = |lease: &Duration| stalled_for > lease.saturating_add(STALLED_LOCKER_SLACK);
-        self.lockers.get(&node).is_some_and(exceeds)
-            || self.is_awaited(node, self.checked_at) && stalled_for > STALLED_HOLDER_MAX
+        self.is_awaited(node, self.checked_at) && self.stalled_for(node) > STALLED_HOLDER_MAX
     }
 
     /// Whether to propose now to revoke the delegation of `node`: it has been silent, counted from
@@ -466,213 +491,4 @@ fn is_presumed_dead(view: &PeerView, has_log: bool, after: Duration) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::fs::inode_set::InodeSet;
-
-    const S: Duration = Duration::from_secs(1);
-
-    fn session(node: NodeId, lease: Duration) -> SessionRecord {
-        SessionRecord {
-            node,
-            nonce: 1,
-            lease,
-            next: 1,
-            acked: 0,
-            fenced: false,
-        }
-    }
-
-    fn delegation_of(scope: InodeSet) -> Delegation {
-        Delegation {
-            session: SessionId(7),
-            since: 8,
-            scope,
-        }
-    }
-
-    #[test]
-    fn each_session_has_its_own_lease_length() {
-        let short = 5 * S;
-        let long = 100 * S;
-        let ever = Duration::MAX;
-        let sessions = [(2, short), (3, long), (4, ever)];
-        let [short, long, ever] = sessions.map(|(node, lease)| session(NodeId(node), lease));
-        let mut table = Renewals::default();
-        let since = table.begin_check(1, Duration::ZERO);
-        assert!(!table.decide_lock_expiry(SessionId(2), &short, since, 6 * S));
-        assert!(table.decide_lock_expiry(SessionId(2), &short, since, 7 * S));
-        assert!(
-            !table.decide_lock_expiry(SessionId(3), &long, since, 110 * S),
-            "clocks differ"
-        );
-        assert!(table.decide_lock_expiry(SessionId(3), &long, since, 111 * S));
-        assert!(!table.decide_lock_expiry(SessionId(4), &ever, since, Duration::MAX));
-    }
-
-    #[test]
-    fn a_lost_expiry_is_proposed_again_although_the_node_is_back() {
-        let id = SessionId(7);
-        let record = session(NodeId(2), 5 * S);
-        let mut table = Renewals::default();
-        assert!(table.decide_lock_expiry(id, &record, S, 8 * S));
-        table.last_contact.insert(record.node, 13 * S);
-        assert!(table.decide_lock_expiry(id, &record, S, 14 * S));
-    }
-
-    #[test]
-    fn a_global_delegation_is_revoked_only_if_wanted() {
-        let liveness = Liveness::default();
-        let node = NodeId(2);
-        liveness.table.lock().last_contact.insert(node, 100 * S);
-        let delegation = delegation_of(InodeSet::all());
-        let revokes = |at| {
-            liveness
-                .table
-                .lock()
-                .decide_revocation(&delegation, node, S, at * S)
-        };
-        liveness.table.lock().wanted.insert(NodeId(3), 101 * S);
-        assert!(!revokes(999));
-        liveness.table.lock().wanted.insert(node, 99 * S);
-        assert!(!revokes(110), "renewed since the recall");
-        liveness.table.lock().wanted.insert(node, 101 * S);
-        assert!(!revokes(101));
-        assert!(revokes(103));
-        assert!(!liveness.renew(node));
-    }
-
-    #[test]
-    fn a_partial_delegation_is_revoked_even_if_unwanted() {
-        let delegation = delegation_of(InodeSet::default());
-        let mut table = Renewals::default();
-        assert!(!table.decide_revocation(&delegation, NodeId(2), S, 31 * S));
-        assert!(table.decide_revocation(&delegation, NodeId(2), S, 32 * S));
-    }
-
-    #[test]
-    fn a_holder_is_stalled_only_while_it_is_awaited_and_applies_nothing() {
-        let mut table = Renewals::default();
-        let node = NodeId(2);
-        let mut is_stalled = |applied, wanted: u32, at: u32| {
-            table.wanted.insert(node, wanted * S);
-            table.checked_at = at * S;
-            table.note_behind(vec![(node, applied)], at * S);
-            table.is_stalled_holder(node)
-        };
-        assert!(!is_stalled(5, 100, 100) && !is_stalled(6, 111, 111));
-        assert!(is_stalled(6, 122, 122));
-        assert!(!is_stalled(6, 122, 126) && !is_stalled(6, 127, 127));
-    }
-
-    #[test]
-    fn a_damaged_record_does_not_hide_a_stall() {
-        use crate::meta::schema::{PARTIAL_DELEGATIONS, SESSION, key};
-        let dir = std::env::temp_dir().join(format!("dfsd-expiry-{}", std::process::id()));
-        std::fs::create_dir(&dir).unwrap();
-        let meta = Meta::open(&dir, 1 << 20).unwrap();
-        let me = NodeId(1);
-        let holder = NodeId(2);
-        let held = delegation_of(InodeSet::default());
-        let mut tx = meta.write();
-        tx.save(
-            &key(SESSION, held.session.0),
-            &session(holder, S),
-            "session",
-        )
-        .unwrap();
-        tx.save(PARTIAL_DELEGATIONS, &vec![held], "delegation")
-            .unwrap();
-        tx.put(&key(SESSION, 9), vec![0xff]);
-        drop(tx);
-        assert!(sessions_in(&meta).is_err());
-
-        // This node led and last checked when the machine started.
-        let liveness = Liveness::default();
-        liveness.table.lock().begin_check(1, Duration::ZERO);
-        liveness.note_wanted(holder);
-        assert_eq!(expired_locks(&meta, me, Some(1), &liveness), []);
-        assert_eq!(expired_delegations(&meta, me, &liveness, |_| 0), []);
-        std::fs::remove_dir_all(dir).unwrap();
-    }
-
-    #[test]
-    fn no_renewal_during_an_eviction() {
-        let liveness = Liveness::default();
-        let session = SessionId(7);
-        let node = NodeId(2);
-        let at = |s: u32, is_dead| {
-            liveness
-                .table
-                .lock()
-                .decide_eviction(session, node, is_dead, s * S)
-        };
-        assert!(!at(111, false));
-        assert!(liveness.renew(node));
-        assert!(at(111, true));
-        assert!(!liveness.renew(node) && liveness.renew(NodeId(3)));
-        assert!(!at(116, false), "under way");
-        assert!(at(117, false), "proposed again");
-        liveness.note_session_evicted(session);
-        assert!(liveness.renew(node));
-    }
-
-    #[test]
-    fn when_a_node_is_presumed_dead() {
-        let view = |up, needs_resync, since| PeerView {
-            up,
-            needs_resync,
-            is_witness: false,
-            unhealthy: false,
-            since: since * S,
-            round_trip: None,
-            last_index: 0,
-            applied: 0,
-            resync: None,
-        };
-        for has_log in [true, false] {
-            let is_presumed_dead = |view| is_presumed_dead(&view, has_log, DEAD_AFTER);
-            assert!(!is_presumed_dead(view(true, false, 9999)));
-            assert!(!is_presumed_dead(view(false, false, 540)));
-            assert!(is_presumed_dead(view(false, false, 541)));
-            // The log is no longer retained for it.
-            assert!(is_presumed_dead(view(false, true, 61)));
-            assert_eq!(is_presumed_dead(view(true, true, 61)), !has_log);
-        }
-    }
-
-    #[test]
-    fn a_new_or_stalled_leader_waits_a_full_lease() {
-        let node = NodeId(2);
-        let id = SessionId(7);
-        let next = SessionId(8);
-        let ten = &session(node, 10 * S);
-        let mut table = Renewals::default();
-        let since = table.begin_check(1, 100 * S);
-        assert!(
-            !table.decide_lock_expiry(id, ten, since, 111 * S),
-            "a full lease"
-        );
-        assert!(table.decide_lock_expiry(id, ten, since, 112 * S));
-        assert!(
-            !table.decide_lock_expiry(id, ten, since, 113 * S),
-            "under way"
-        );
-        assert!(
-            table.decide_lock_expiry(id, ten, since, 118 * S),
-            "proposed again"
-        );
-        table.last_contact.insert(node, 118 * S);
-        assert!(!table.decide_lock_expiry(next, ten, since, 129 * S));
-
-        // A check each second, then a stall.
-        for at in 118..130 {
-            assert_eq!(table.begin_check(1, at * S), 118 * S);
-        }
-        assert_eq!(table.begin_check(1, 140 * S), 140 * S);
-        assert!(!table.decide_lock_expiry(next, ten, 140 * S, 141 * S));
-        assert!(table.expiring.contains_key(&id), "it is still under way");
-        assert_eq!(table.begin_check(2, 141 * S), 141 * S, "another term");
-        assert!(table.expiring.is_empty());
-    }
-}
+mod tests;

@@ -26,6 +26,7 @@
 //! | `convergence` | checks the cluster after all faults are healed |
 //! | `space` | sets limits; checks that space stops no node, and comes back |
 //! | `old_copy` | judges what a resync has done to a node's copy; follows the remedy of a learner |
+//! | `unequal` | checks the times of a follower with a slower link or disk |
 //! | `named` | scripted regression tests |
 
 mod cluster;
@@ -41,6 +42,7 @@ mod old_copy;
 mod operator;
 mod schedule;
 mod space;
+mod unequal;
 
 use crate::random::{below, chance, millis};
 use crate::report::count;
@@ -69,6 +71,9 @@ pub fn run() {
     schedule::run(&cluster);
     operator.stop();
     cluster.finish();
+    if !has_small_disks() && chance(0.3) {
+        unequal::run_any(&cluster);
+    }
     // A forced recovery may lose data, so it follows the checks of the workload.
     if chance(0.08) {
         cluster.force_recovery();

@@ -45,6 +45,7 @@ mod resync;
 mod shared_disk;
 mod snapshots;
 mod test_file;
+mod unequal;
 mod writeback;
 
 use super::cluster::Cluster;
@@ -79,6 +80,7 @@ pub fn all() -> Vec<Scenario> {
         resync::SCENARIOS,
         old_copy::SCENARIOS,
         snapshots::SCENARIOS,
+        unequal::SCENARIOS,
         writeback::SCENARIOS,
     ];
     lists.concat()
