@@ -121,9 +121,8 @@ impl Client {
         let mut left = self.backlog_left.subscribe();
         let last = {
             let backlog = self.backlog.lock();
-            let counts =
-                |m: &Mutation| m.request.channel == ChannelKind::Control || m.accepted.is_none();
-            let count = backlog.iter().rposition(counts).map_or(0, |last| last + 1);
+            let last = backlog.iter().rposition(|m| !m.is_unacknowledged());
+            let count = last.map_or(0, |last| last + 1);
             *left.borrow() + count as u64
         };
         async move { drop(left.wait_for(|count| *count >= last).await) }

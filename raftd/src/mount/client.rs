@@ -120,6 +120,7 @@ impl Client {
                 bulk: Bytes::from(imsg.frame).slice(imsg.bulk_at..),
                 // Repeated mutations keep their order, and may be waiting for `Accepted`.
                 channel: sent.map_or(channel, |_| ChannelKind::Bulk),
+                is_repeated: sent.is_some(),
             };
             self.receive(request, sent);
         };

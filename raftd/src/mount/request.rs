@@ -42,6 +42,8 @@ pub(super) struct Request {
     pub op: FsOp,
     pub bulk: Bytes,
     pub channel: ChannelKind,
+    /// fused has sent it to an earlier raftd, so its call may have returned.
+    pub is_repeated: bool,
 }
 
 /// A request that changes the file system, converted to its log operation.
@@ -51,6 +53,7 @@ pub(super) struct MutationRequest {
     pub op: Op,
     pub bulk: Bytes,
     pub channel: ChannelKind,
+    pub is_repeated: bool,
     pub deadline: Instant,
     /// Its result is an open file.
     pub opens: bool,

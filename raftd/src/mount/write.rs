@@ -58,6 +58,12 @@ pub(super) struct Mutation {
 }
 
 impl Mutation {
+    /// Whether it is a large write whose call has certainly not returned.
+    pub fn is_unacknowledged(&self) -> bool {
+        let is_first = self.request.channel == ChannelKind::Bulk && !self.request.is_repeated;
+        is_first && (self.awaited || self.accepted.is_some())
+    }
+
     /// Whether it must stay behind `backlog`, given that it keeps its order.  On the control channel
     /// that concerns only its own inode, so a small write does not wait for a paced copy.
     fn must_follow(&self, backlog: &VecDeque<Mutation>) -> bool {
@@ -100,6 +106,7 @@ impl Client {
             op,
             bulk,
             channel: request.channel,
+            is_repeated: request.is_repeated,
             deadline,
             opens,
             write,

@@ -84,6 +84,7 @@ pub async fn probe(
     loop {
         let sent = SentAt::now();
         let start = renewals.start_for(sent, &lease);
+        let had_missed = renewals.has_missed();
         let age = start.map(|start| sent.since(start));
         let deadline = Instant::now() + PROBE_TIMEOUT;
         // A node whose disk has stood still serves as soon as that moves, even during a request.
@@ -101,8 +102,9 @@ pub async fn probe(
             never = resume => never,
         };
         was_answered = answer.is_some();
-        if let Some(index) = answer {
-            renewals.answered(Barrier { index, sent, start }, &lease);
+        match answer {
+            Some(index) => renewals.answered(Barrier { index, sent, start }, &lease),
+            None => renewals.missed(),
         }
         // A node that is behind keeps asking at the same rate.
         let next = answer.map_or_else(Instant::now, |_| {
@@ -152,6 +154,10 @@ pub async fn probe(
         let lost = last.elapsed() > LOST_AFTER;
         set_quorum(!lost);
         let is_returning = !*recovered.borrow() || !lease.is_valid();
+        if answer.is_some() && had_missed {
+            // That request has not extended the lease.
+            continue;
+        }
         if answer.is_some() && renewals.awaited_index().is_some() {
             sleep_until(next).await;
         } else if lost || answer.is_some() && is_returning {

@@ -28,6 +28,9 @@
 //!
 //! An answer must normally be applied first, because the log up to it may have taken locks away.
 //! The second row is safe without that: no leader expires a lease that its holder still has.
+//!
+//! A request that has timed out may still have reached the leader.  So the next one counts as that
+//! of a node that is behind, or a node whose answers are all late would keep its locks for good.
 
 use super::lease::{Lease, SentAt};
 use std::collections::VecDeque;
@@ -50,16 +53,29 @@ pub(super) struct Renewals {
     awaited: VecDeque<Barrier>,
     /// When the last barrier was sent that has been applied and has found the session in force.
     confirmed: Option<SentAt>,
+    /// The last request has got no answer in time.
+    has_missed: bool,
 }
 
 impl Renewals {
     /// The start of the lease for a request that is `sent` now; None if it is to renew nothing.
     pub fn start_for(&self, sent: SentAt, lease: &Lease) -> Option<SentAt> {
         match self.awaited.front() {
+            _ if self.has_missed => self.confirmed,
             None => Some(sent),
             Some(_) if lease.is_valid() => self.confirmed,
             Some(oldest) => (sent.since(oldest.sent) < lease.length() / 2).then_some(sent),
         }
+    }
+
+    /// Records that a request has timed out.  Before the first barrier, there is no lease to end.
+    pub fn missed(&mut self) {
+        self.has_missed = self.confirmed.is_some();
+    }
+
+    /// Whether the last request has timed out, so that the next one cannot renew in full.
+    pub fn has_missed(&self) -> bool {
+        self.has_missed
     }
 
     /// Records the leader's answer, and extends `lease` if that need not wait for the apply.
@@ -70,6 +86,7 @@ impl Renewals {
         {
             lease.renew(start);
         }
+        self.has_missed = false;
         self.awaited.truncate(AWAITED_MAX - 1);
         self.awaited.push_back(barrier);
     }
@@ -132,6 +149,19 @@ mod tests {
         assert_eq!(lease.until(), until, "the leader has yet to hear of it");
         assert!(ask(&mut renewals, &lease, 0).start == Some(third.sent));
         assert!(lease.until() > until);
+    }
+
+    #[test]
+    fn requests_with_late_answers_renew_nothing() {
+        let lease = Lease::new(100 * S);
+        let mut renewals = Renewals::default();
+        let first = ask(&mut renewals, &lease, 9);
+        apply(&mut renewals, &lease);
+        renewals.missed();
+        assert!(ask(&mut renewals, &lease, 1).start == Some(first.sent));
+        apply(&mut renewals, &lease);
+        let next = ask(&mut renewals, &lease, 0);
+        assert!(next.start == Some(next.sent));
     }
 
     #[test]

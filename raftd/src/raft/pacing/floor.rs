@@ -14,8 +14,8 @@
 
 //! The rate below which bulk writes are never paced, so that a sick node cannot stop the others.
 //!
-//! It is a token bucket.  The writes of other nodes take a part of its tokens, so several writing
-//! nodes share the rate, and together do not overload a link that is just fast enough.
+//! It is a token bucket.  Small writes and those of other nodes take a part of its tokens, so all
+//! writers share the rate, and together do not overload a link that is just fast enough.
 
 use crate::env::clock::Instant;
 use std::time::Duration;
@@ -24,15 +24,15 @@ use std::time::Duration;
 const RATE: f64 = (1 << 20) as f64;
 /// The most unused bytes that are saved up.
 const CREDIT_MAX: f64 = RATE / 4.0;
-/// The part of the rate that other nodes can take, even if they are not paced at all.
-const FOREIGN_SHARE: f64 = 0.75;
-/// The most bytes of other nodes that are yet to be charged.
-const FOREIGN_MAX: f64 = 2.0 * RATE;
+/// The part of the rate that other writes can take, even if they are not paced at all.
+const OTHER_SHARE: f64 = 0.75;
+/// The most bytes of other writes that are yet to be charged.
+const OTHER_MAX: f64 = 2.0 * RATE;
 
 pub(super) struct Floor {
     /// The bytes that may be written; negative after a large write.
     credit: f64,
-    foreign: f64,
+    other: f64,
     updated_at: Instant,
 }
 
@@ -40,7 +40,7 @@ impl Floor {
     pub fn new(now: Instant) -> Floor {
         Floor {
             credit: CREDIT_MAX,
-            foreign: 0.0,
+            other: 0.0,
             updated_at: now,
         }
     }
@@ -49,9 +49,9 @@ impl Floor {
     pub fn wait(&mut self, now: Instant) -> Duration {
         let passed = now.saturating_duration_since(self.updated_at);
         let earned = passed.as_secs_f64() * RATE;
-        let taken = self.foreign.min(earned * FOREIGN_SHARE);
+        let taken = self.other.min(earned * OTHER_SHARE);
         self.updated_at += passed;
-        self.foreign -= taken;
+        self.other -= taken;
         self.credit = CREDIT_MAX.min(self.credit + earned - taken);
         Duration::from_secs_f64((-self.credit).max(0.0) / RATE)
     }
@@ -61,9 +61,9 @@ impl Floor {
         self.credit = self.credit.max(0.0) - len as f64;
     }
 
-    /// Counts applied bytes of another node.
-    pub fn count_foreign(&mut self, len: u32) {
-        self.foreign = FOREIGN_MAX.min(self.foreign + f64::from(len));
+    /// Counts a small write, or an applied write of another node.
+    pub fn count_other(&mut self, len: usize) {
+        self.other = OTHER_MAX.min(self.other + len as f64);
     }
 }
 
@@ -72,19 +72,19 @@ mod tests {
     use super::*;
 
     /// The bytes a second of each of `nodes` that write at the floor, beside `unpaced` ones.
-    fn rates(nodes: usize, len: u32, unpaced: u32) -> Vec<f64> {
+    fn rates(nodes: usize, len: usize, unpaced: usize) -> Vec<f64> {
         let start = Instant::now();
         let mut floors = Vec::from_iter((0..nodes).map(|_| Floor::new(start)));
         let mut rates = vec![0.0; nodes];
         for millis in 0..100_000 {
             let now = start + Duration::from_millis(millis);
             for (node, rate) in rates.iter_mut().enumerate() {
-                floors[node].count_foreign(unpaced / 1000);
+                floors[node].count_other(unpaced / 1000);
                 if floors[node].wait(now).is_zero() {
-                    floors[node].count(len as usize);
-                    *rate += f64::from(len) / 100.0;
+                    floors[node].count(len);
+                    *rate += len as f64 / 100.0;
                     for other in (0..nodes).filter(|other| *other != node) {
-                        floors[other].count_foreign(len);
+                        floors[other].count_other(len);
                     }
                 }
             }

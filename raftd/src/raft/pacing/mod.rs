@@ -21,7 +21,7 @@
 //! ```text
 //! it is a small write                        small.rs
 //! it fits in the window of every such peer   window.rs
-//! the bulk writes are below 8 Mbit/s         floor.rs
+//! all writes are below 8 Mbit/s              floor.rs
 //! ```
 //!
 //! A write waits before it has a sequence number, so it delays no other proposal.  The leader takes
@@ -202,7 +202,10 @@ impl Pacer {
         let now = Instant::now();
         let mut state = self.state.lock();
         if state.small.includes(write, now) {
-            return acquire().inspect(|_| state.small.count(write));
+            return acquire().inspect(|_| {
+                state.small.count(write);
+                state.floor.count_other(write.len);
+            });
         }
         let _turn = self.turn.try_lock().ok()?;
         self.note_wanted(&mut state, now);
@@ -253,7 +256,7 @@ impl Pacer {
         }
         let mut state = self.state.lock();
         if !is_own {
-            state.floor.count_foreign(len);
+            state.floor.count_other(len as usize);
         }
         if state.history.push(index, len.into()) && state.has_bulk_writes(Instant::now()) {
             self.poll_due.notify_one();
