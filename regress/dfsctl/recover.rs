@@ -57,4 +57,5 @@ fn only_a_known_loss_is_stated() {
     ] {
         assert!(got.contains(want), "{want}: {got}");
     }
+    assert!(!question(Some(0), &ahead, &own).contains("last current"));
 }

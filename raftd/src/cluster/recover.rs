@@ -80,6 +80,9 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
     if 2 * members.voter_ids().filter(is_up).count() > members.voter_ids().count() {
         return Err("a majority is up: no recovery is needed: see dfsctl health".into());
     }
+    if store.old_copy().exists() && !store.is_resyncing() {
+        choose_copy(consensus, &others).await?;
+    }
     check_log_is_newest(consensus, &others).await?;
     let mut lost = store.known_peers().all();
     // A replaced member has no pin from the retirement of its old disk until its new one connects.
@@ -90,6 +93,30 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
     }
     lost.retain(|(node, _)| *node != me.node);
     block_in_place(|| store.force_single_node(&lost)).map_err(|e| e.to_string())
+}
+
+/// For a node that has an old copy beside the result of its resync.  Waits for the end of the old
+/// copy if that is near.  Otherwise the recovery goes back to it, so this fails if one of `nodes`
+/// has a whole copy: the log in use says nothing about the age of the old one.
+async fn choose_copy(consensus: &Consensus, nodes: &[NodeId]) -> Result<(), String> {
+    let store = &consensus.store;
+    if store.has_replayed() {
+        wait_until(|| store.resync_upto() == 0 || store.awaits_blocks()).await?;
+    }
+    let mut sources = nodes.iter().filter(|node| has_copy(consensus, **node));
+    match sources.next().filter(|_| store.old_copy().exists()) {
+        Some(node) => Err(format!(
+            "node {node} has a whole copy, and this node only an old one: \
+             see \"The old copy in a resync\" in dfs-repair(7)"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Whether `node` is up and has a complete copy.
+fn has_copy(consensus: &Consensus, node: NodeId) -> bool {
+    let is_complete = |p: PeerView| p.up && !p.is_witness && p.resync.is_none();
+    consensus.peers.view(node).is_some_and(is_complete)
 }
 
 /// Fails if one of `nodes` is up and has a newer log.  Asks by pre-vote, which changes no state.
@@ -115,11 +142,7 @@ async fn check_log_is_newest(consensus: &Consensus, nodes: &[NodeId]) -> Result<
         transfer: false,
     };
     let order = |id: Option<LogId>| id.map(|id| (id.term, id.index));
-    for node in nodes {
-        let is_complete = |p: PeerView| p.up && !p.is_witness && p.resync.is_none();
-        if !peers.view(*node).is_some_and(is_complete) {
-            continue;
-        }
+    for node in nodes.iter().filter(|node| has_copy(consensus, **node)) {
         let link = peers.control(*node).map_err(|e| e.to_string())?;
         match link.call(PeerMsg::PreVote(candidate), TIMEOUT / 5).await {
             Ok(PeerMsg::VoteRep(voted)) if order(voted.last) > order(own) => {

@@ -70,6 +70,21 @@ impl Node {
         alarm(Warning, RESYNC, &text, remedy)
     }
 
+    /// What a resync has left to do after its transfer, while a recovery would use the old copy.
+    fn unfinished_resync_alarm(&self) -> Option<CtlProblem> {
+        let store = &self.consensus.store;
+        let step = if store.awaits_blocks() {
+            "fetching the last blocks"
+        } else if store.old_copy().exists() && !store.is_resyncing() && !store.has_replayed() {
+            "replaying the log"
+        } else {
+            return None;
+        };
+        let text = format!("resync: {step}; only its old copy is whole");
+        let remedy = see_procedure("The old copy in a resync");
+        Some(alarm(Warning, RESYNC, &text, &remedy))
+    }
+
     /// The alarm of a learner that lacks `about` so many `bytes` to keep its old copy in a resync.
     fn no_room(&self, about: &str, bytes: u64) -> Option<CtlProblem> {
         let old_copy = self.consensus.store.old_copy();
@@ -98,6 +113,7 @@ impl Node {
         if let Some(bytes) = missing.filter(|_| self.is_in_service()) {
             problems.extend(self.no_room("at least", bytes));
         }
+        problems.extend(self.unfinished_resync_alarm());
         let Some(Call {
             cluster, to, addr, ..
         }) = peers.foreign_call()

@@ -23,8 +23,7 @@
 
 use super::nearest::{self, Source};
 use super::{
-    applied_index, is_replaying, no_source, pause, pause_blocking, request, source, wait_applied,
-    wait_replayed,
+    is_replaying, no_source, pause, pause_blocking, request, source, wait_applied, wait_replayed,
 };
 use crate::env::clock::{sleep, timeout_at};
 use crate::env::file::is_unreadable;
@@ -298,7 +297,7 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
     let paused = pause(store, ino).await?;
     block_in_place(|| store.recreate_missing(ino, paused.size.unwrap_or(0)))?;
     store.damage.watch(at);
-    let after = applied_index(store).max(store.visible_index());
+    let after = store.applied_index().max(store.visible_index());
     let len = len_within(paused.size, extent);
     // The file's queue continues meanwhile, since a failing disk can take long.
     drop(paused);
@@ -420,7 +419,7 @@ fn may_wait_for(consensus: &Consensus, node: NodeId) -> bool {
     let peers = &consensus.peers;
     let committed = peers.applied(node).max(consensus.read_barrier.committed());
     let is_resyncing = |id| peers.view(id).is_some_and(|p| p.up && p.resync.is_some());
-    applied_index(&consensus.store) < committed || !peers.members().into_iter().any(is_resyncing)
+    consensus.store.applied_index() < committed || !peers.members().into_iter().any(is_resyncing)
 }
 
 /// Repairs the suspect blocks of an extent from a peer's reply, and records their checksums; fails

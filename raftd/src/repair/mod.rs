@@ -73,13 +73,6 @@ async fn ping(consensus: &Consensus, node: NodeId) -> Option<Pong> {
     }
 }
 
-/// The index of the last entry that is applied.  Apply records a state digest after each
-/// entry; before the first, the checkpoint gives the index.
-fn applied_index(store: &Store) -> u64 {
-    let last = store.digests().last().map_or(0, |digest| digest.index);
-    last.max(store.checkpointed().index().unwrap_or(0))
-}
-
 /// Waits for the queued disk jobs of a backing file, and keeps the file from changing until the
 /// result is dropped.  Fails after a timeout.
 async fn pause(store: &Store, file: InodeNo) -> io::Result<PausedFile<'_>> {
@@ -102,7 +95,7 @@ fn pause_blocking(store: &Store, file: InodeNo) -> io::Result<PausedFile<'_>> {
 /// Waits until entry `index` is applied; false after a timeout.
 async fn wait_applied(store: &Store, index: u64) -> bool {
     let started = Instant::now();
-    while applied_index(store) < index {
+    while store.applied_index() < index {
         if started.elapsed() > APPLY_TIMEOUT {
             return false;
         }
@@ -133,14 +126,14 @@ async fn wait_replayed(store: &Store) {
 /// That holds until this node has applied the log that it had at the start, all of which may have
 /// been written before a crash, and the entries that data copied from a peer may include.
 fn is_replaying(store: &Store) -> bool {
-    applied_index(store) < inherited_tail(store).max(store.resync_upto())
+    store.applied_index() < inherited_tail(store).max(store.resync_upto())
 }
 
 /// Whether a block without a checksum may hold garbage from a power cut.  On FFS, that holds until
 /// this node has applied the log that it had at the start (store/replay_zeros.rs), which goes
 /// beyond `wait_replayed`.  To be called before the block is read.
 fn may_have_garbage(store: &Store) -> bool {
-    !orders_allocation() && applied_index(store) < inherited_tail(store)
+    !orders_allocation() && store.applied_index() < inherited_tail(store)
 }
 
 /// The index of the last entry of the log that this raftd found at startup, or the present last

@@ -587,7 +587,7 @@ impl<'a> DataTransfer<'a> {
         Ok(())
     }
 
-    /// Syncs the changed backing files, and unlinks the removed ones or queues them for next time.
+    /// Syncs the changed backing files, and unlinks the removed ones or keeps them for next time.
     fn sync(&mut self) {
         let data = self.store.data();
         let mut dirty = data.take_dirty();
@@ -595,7 +595,8 @@ impl<'a> DataTransfer<'a> {
         if let Err(e) = data.sync_contents(&dirty, &mut self.synced) {
             fatal!(e, "resync");
         }
-        data.queue_unlink(data.unlink(&dirty.dead));
+        // A checkpoint would record them in the old database, which may still use them.
+        self.dead = data.unlink(&dirty.dead);
         self.unsynced_bytes = 0;
         self.unsynced_files = 0;
     }

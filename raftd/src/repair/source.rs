@@ -14,7 +14,7 @@
 
 //! Serves a peer's resync or repair: the metadata as of one entry, and current file data.
 
-use super::{applied_index, inherited_tail, may_have_garbage, pause_blocking, wait_applied};
+use super::{inherited_tail, may_have_garbage, pause_blocking, wait_applied};
 use crate::env::file::is_unreadable;
 use crate::env::random::random_u64;
 use crate::env::task::{block_in_place, spawn_blocking};
@@ -143,7 +143,7 @@ pub async fn serve_blocks(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
         }
         // The data must include nothing of entry `upto`, for which a repair does not wait: the
         // peer would then copy that entry's own bytes for a snapshot.
-        let applied = applied_index(&store).max(store.visible_index());
+        let applied = store.applied_index().max(store.visible_index());
         // After a crash or a resync, the files can be newer than the applied index.
         let written = applied.max(inherited_tail(&store)).max(store.resync_upto());
         io::Result::Ok(Blocks {

@@ -32,7 +32,6 @@ mod digest;
 pub use self::digest::digest_range;
 
 use self::digest::{CONTENTS, END, KEY_MAX, PEER_FACTOR, RECORDS, STEP, corrupt, read_range};
-use super::applied_index;
 use crate::cluster::membership::member_table;
 use crate::env::clock::{Instant, sleep};
 use crate::env::task::spawn_blocking;
@@ -218,7 +217,7 @@ impl Verify {
             }
         }
         let mut range = KeyRange {
-            after: applied_index(&self.consensus.store),
+            after: self.consensus.store.applied_index(),
             from,
             to: part.next.clone().unwrap_or_else(|| END.to_vec()),
             each: false,

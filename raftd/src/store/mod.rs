@@ -567,6 +567,13 @@ impl Store {
         &self.digests
     }
 
+    /// The index of the last entry that is applied.  Apply records a state digest after each
+    /// entry; before the first, the checkpoint gives the index.
+    pub fn applied_index(&self) -> u64 {
+        let last = self.digests().last().map_or(0, |digest| digest.index);
+        last.max(self.checkpointed().index().unwrap_or(0))
+    }
+
     /// An index up to which all entries are committed, and durable in the log or a checkpoint.
     pub fn committed(&self) -> u64 {
         self.visible_index()

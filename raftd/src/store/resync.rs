@@ -59,6 +59,16 @@ impl Store {
         }
     }
 
+    /// Whether the state in use is consistent: any resync has also replayed its log.
+    pub fn has_replayed(&self) -> bool {
+        !self.is_resyncing() && self.applied_index() >= self.resync_upto()
+    }
+
+    /// Whether a resync has replayed its log, and waits for blocks before it drops the old copy.
+    pub fn awaits_blocks(&self) -> bool {
+        self.old_copy().exists() && self.old_copy().awaits_blocks.load(Ordering::SeqCst)
+    }
+
     /// Durably schedules a resync, a copy of a peer's state, for the next start.
     pub fn begin_resync(&self) -> io::Result<()> {
         Resync::Begun.mark(&self.dir)

@@ -264,6 +264,12 @@ def run():
     ctl("cut", 2)
     ctl("start", 2)
     check(marker().startswith("upto"), marker())
+
+    def warns():
+        done = attempt(2, "recover", data=b"no\n")
+        return b"at most its copy from before" in done.stdout and b"replaying the log" in done.stdout
+
+    eventually(warns, "recover does not say that it goes back")
     kill_and_save("installed")
     ctl("heal")
     ctl("start", 2)

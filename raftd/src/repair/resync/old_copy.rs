@@ -19,13 +19,14 @@ use crate::env::task::block_in_place;
 use crate::fs::{extent, file};
 use crate::meta::MetaResult;
 use crate::raft::Consensus;
+use crate::repair::RETRY;
 use crate::repair::blocks::is_being_fetched;
-use crate::repair::{RETRY, applied_index};
 use crate::store::Store;
 use crate::store::damage::ExtentId;
 use common::fs::InodeNo;
 use common::{log_info, log_warn};
 use std::future::pending;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 const POLL: Duration = Duration::from_millis(200);
@@ -72,7 +73,7 @@ async fn remove_when_replaced(consensus: &Consensus) {
     if store.is_resyncing() {
         return pending().await;
     }
-    while applied_index(store) < store.resync_upto() {
+    while !store.has_replayed() {
         sleep(POLL).await;
     }
     let mut next = Some(InodeNo(0));
@@ -86,11 +87,14 @@ async fn remove_when_replaced(consensus: &Consensus) {
         }
     }
     missing.iter().for_each(|at| store.damage.report(*at));
+    let awaits_blocks = &store.old_copy().awaits_blocks;
+    awaits_blocks.store(!missing.is_empty(), SeqCst);
     for at in missing {
         if !wait_fetched(consensus, at).await {
             break;
         }
     }
+    awaits_blocks.store(false, SeqCst);
     while !store.checkpoint_now().await {
         sleep(RETRY).await;
     }

@@ -23,7 +23,7 @@ use crate::meta::digest::DigestSum;
 use crate::meta::schema::REPLICATED_TAGS;
 use crate::meta::{self, MetaError};
 use crate::peer::wire::{KeyRange, RangeDigest};
-use crate::repair::{applied_index, blocks, pause_blocking, wait_applied, wait_consistent};
+use crate::repair::{blocks, pause_blocking, wait_applied, wait_consistent};
 use crate::store::Store;
 use common::fs::{InodeNo, NodeId};
 use common::log_warn;
@@ -250,7 +250,7 @@ pub async fn digest_range(store: Arc<Store>, node: NodeId, range: KeyRange) -> O
             }
         }
         Ok::<_, MetaError>(RangeDigest {
-            applied: applied_index(&store),
+            applied: store.applied_index(),
             sum: part.sum(),
             next: part.next.filter(|next| *next < range.to),
             each: if range.each { part.items } else { Vec::new() },

@@ -124,13 +124,17 @@ pub fn run(dir: &Path, cluster: Option<&str>, opts: &StoreOptions) -> Result<Str
         return Ok(report);
     }
     Data::create(&dir.join("data")).map_err(at(dir))?;
+    let stage = Stage::new(dir).map_err(at(dir))?;
     if let Some(journal) = old_copy::find(dir, true).map_err(at(dir))? {
         if cluster.is_none() {
+            stage.discard().map_err(at(dir))?;
             return Ok(OLD_COPY.into());
         }
+        // The old copy has an older vote and log, so it must not start as a member.
+        let removed = stage.removed_snapshots().map_err(at(dir))?;
+        stage.begin(&removed).map_err(at(dir))?;
         old_copy::restore(dir, journal).map_err(at(dir))?;
     }
-    let stage = Stage::new(dir).map_err(at(dir))?;
     let report = build(dir, &identity, &stage, &unreadable, cluster.is_some(), opts);
     let done = match &report {
         Ok(report) if cluster.is_some() => stage.commit(report),

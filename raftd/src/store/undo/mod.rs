@@ -76,6 +76,8 @@ pub struct OldCopy {
     exists: AtomicBool,
     /// It may be given up for lack of room.
     is_expendable: AtomicBool,
+    /// The replay has ended, but the new copy lacks blocks.
+    pub awaits_blocks: AtomicBool,
     /// The bytes that the last change has lacked; 0 if it had room.
     missing: AtomicU64,
     /// The disk space of the journal, and the space and number of the other files.
