@@ -53,7 +53,8 @@ impl Floor {
         self.updated_at += passed;
         self.other -= taken;
         self.credit = CREDIT_MAX.min(self.credit + earned - taken);
-        Duration::from_secs_f64((-self.credit).max(0.0) / RATE)
+        // A negative time is an error, and means no wait.
+        Duration::try_from_secs_f64(-self.credit / RATE).unwrap_or_default()
     }
 
     /// Counts an admitted write.  Those above the floor leave no debt but that of the last.
