@@ -26,7 +26,10 @@ cluster_up 3 -o "timeout 120" -o "ahead no"
 nodes() { TOP=$TOP python3 -B "$TOP/regress/cluster/nodes.py" "$@"; }
 
 nodes $((LIMIT * 4)) <<'EOF' || fail "over too early, or not well"
+import glob
 import select
+
+from restarts import pids
 
 LINUX = sys.platform == "linux"
 F = b"f" * 8192
@@ -298,6 +301,11 @@ def leader():
     return found[0]
 
 
+def is_stopped(pid):
+    """The signal comes to one thread, and that tells the others."""
+    return all(re.search(rb"\) [TZ] ", get(path)) for path in glob.glob(f"/proc/{pid}/task/*/stat"))
+
+
 def status(node):
     """What the node says of itself: the first line, and how far its log goes."""
     command = [f"{os.environ['BIN']}/dfsctl", "-s", f"{CLUSTER}/n{node}/dfsd.sock", "status"]
@@ -385,8 +393,13 @@ class Round:
 
     def hang(self):
         """Returns what the node was meanwhile."""
+        raftds = [pid for node in self.others for pid in pids(node, "raftd")]
         self.suspend_read_leases()
-        ctl("pause", *self.others)
+        # On a busy machine, ctl would outlast the leader's lease.
+        for pid in raftds:
+            os.kill(pid, signal.SIGSTOP)
+        for pid in raftds:
+            eventually(lambda: is_stopped(pid), "raftd does not stop")
         os.write(self.gate[1], b"g" * len(CALLS))
         self.hear(self.begun)
         # The node takes 2 seconds to find that it cannot say how things are, and

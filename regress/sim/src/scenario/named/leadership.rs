@@ -243,6 +243,12 @@ fn transfer_with_full_log(disturb: impl FnOnce(&Cluster)) {
     let isolation = cluster.inject(Cut(around(other)));
     sleep(secs(2));
     cluster.inject(FullDisk(host, 0));
+    // After a checkpoint the leader could free its log, so the database must not fit.
+    cluster.retry("failed checkpoint", || {
+        cluster.workload.grow_metadata(&cluster.node(host).host, 50);
+        let alarm = cluster.node(host).summary()?.alarm.unwrap_or_default();
+        alarm.contains("No space").then_some(()).ok_or(alarm)
+    });
     cluster.retry("stall", || {
         while written.try_fill(host, OFFSET, BYTE).is_ok() {}
         let log = cluster.node(host).log()?;
