@@ -304,12 +304,13 @@ impl Workload {
     pub fn begin(&self) {
         let nodes = Vec::from_iter(self.nodes.lock().unwrap().values().cloned());
         let layout = retry(HEALTHY_LIMIT, |_| {
-            self.dfsctl(&pick(&nodes).host, Layout::create)
+            let host = &pick(&nodes).host;
+            Ok((self.dfsctl(host, Layout::create)?, host))
         });
-        let layout = layout.unwrap_or_else(|e| fail!("liveness: setup: {e}"));
+        let (layout, host) = layout.unwrap_or_else(|e| fail!("liveness: setup: {e}"));
         self.layout.get_or_init(|| layout);
         if self.mix.has_caches {
-            self.restore_cached(&pick(&nodes).host);
+            self.restore_cached(host);
         }
         self.burst();
     }
