@@ -395,6 +395,10 @@ class Round:
         """Returns what the node was meanwhile."""
         raftds = [pid for node in self.others for pid in pids(node, "raftd")]
         self.suspend_read_leases()
+        # The followers' read leases exclude a directory that has just been changed.
+        for call, _ in CALLS:
+            own = f"{self.here}/{call.__name__}"
+            os.chmod(own, stat.S_IMODE(os.stat(own).st_mode))
         # On a busy machine, ctl would outlast the leader's lease.
         for pid in raftds:
             os.kill(pid, signal.SIGSTOP)
