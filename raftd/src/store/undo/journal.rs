@@ -407,3 +407,48 @@ fn read_padded(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
     }
     Ok(bytes)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use common::conf::parse_hex;
+
+    /// A node can be upgraded in a resync, so later releases must read these bytes.
+    const HEADER: &str = "\
+        0807060504030201070000000000000007011000000000000c000000000000000000000000000080\
+        000000000000000059d91911";
+    /// File 9 had "old", file 10 did not exist, and file 11 had two zeros.
+    const RECORDS: &str = "\
+        09000000000000000300000000000000000000000000000000000000000000000000000000000000\
+        000000000000000010ac5c5b09000000000000000300000000000000000000000000000003000000\
+        0000000003000000000000000401baff00000000c7dbedad6f6c640a00000000000000ffffffffff\
+        ffffff000000000000000000000000000000000000000000000000000000000000000096dc32520b\
+        00000000000000020000000000000000000000000000000000000000000000000000000000000000\
+        00000000000000dbe2b22d0b00000000000000020000000000000000000000000000000200000000\
+        00000000000000000000000000000000000000c75f69fd";
+
+    #[test]
+    fn a_stored_journal_shows_the_former_files() {
+        let dir = crate::store::test_dir("undo");
+        let mut bytes = parse_hex(HEADER).unwrap();
+        bytes.resize(1 << 20, 0);
+        bytes.extend(parse_hex(RECORDS).unwrap());
+        fs::write(dir.join(NAME), &bytes).unwrap();
+        let load = || {
+            let mut journal = Journal::open(&dir, false)?;
+            journal.load().map(|()| journal)
+        };
+        let journal = load().unwrap();
+        assert_eq!((journal.header.run, journal.header.next_file), (7, 12));
+        let former = |ino| journal.read_former(InodeNo(ino), 0, 10).ok();
+        assert_eq!(former(9), Some(b"old".into()));
+        assert_eq!(former(10), None);
+        assert_eq!(former(11), Some(vec![0, 0]));
+
+        bytes[1 << 20] ^= 1;
+        fs::write(dir.join(NAME), &bytes).unwrap();
+        let damage = load().err().map(|e| e.kind());
+        assert_eq!(damage, Some(io::ErrorKind::InvalidData));
+        fs::remove_dir_all(dir).unwrap();
+    }
+}

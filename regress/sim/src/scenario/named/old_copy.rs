@@ -41,6 +41,8 @@ use std::thread::{scope, sleep};
 pub const SCENARIOS: &[Scenario] = scenarios![
     recovery_during_transfer,
     recovery_during_replay,
+    recovery_after_replay,
+    recovery_beside_whole_copy,
     crashes_with_old_copy,
     learner_waits_for_room,
     learner_gives_up_old_copy,
@@ -147,6 +149,51 @@ fn recovery_during_replay() {
     recover_during_resync("whole");
 }
 
+/// They are lost when only a checkpoint is left to do.  The recovery must keep the new copy.
+fn recovery_after_replay() {
+    let cluster = form(*pick(&[Voter, Learner]));
+    let (files, down) = make_outdated(&cluster);
+    let node = cluster.node(HOST);
+    cluster.heal(down);
+    await_that("transfer", || is_marked("upto"));
+    await_that("end of the replay", || digests::store(HOST).has_replayed());
+    cluster.inject(StalledDisk(HOST, secs(8)));
+    cluster.inject(Cut(around(HOST)));
+    lose(&cluster, &[1, 2]);
+    cluster.retry("recover", || node.command(CtlReq::Recover(NAME.into())));
+    node.edit().votes = Some(true);
+    cluster.finish();
+    files[FILES].expect_readable(HOST);
+}
+
+/// A node must not go back to its old copy while another survivor has a whole one.
+fn recovery_beside_whole_copy() {
+    let cluster = form(Learner);
+    let (files, down) = make_outdated(&cluster);
+    let slow = cluster.inject(SlowDisk(HOST, ms(20)));
+    let mut outages = Vec::new();
+    with_writer(&files, || {
+        cluster.heal(down);
+        await_that("transfer", || is_marked("whole"));
+        outages.extend([1, 2].map(|host| cluster.inject(Down(host, Kill))));
+    });
+    cluster.heal(slow);
+    cluster.heal(outages[1]);
+    sleep(secs(10));
+    let result = cluster.node(HOST).command(CtlReq::Recover(NAME.into()));
+    if !matches!(&result, Err(e) if e.contains("has a whole copy, and this node only an old one")) {
+        fail!("recovery: beside a whole copy: {result:?}");
+    }
+    cluster.finish();
+}
+
+fn lose(cluster: &Cluster, hosts: &[usize]) {
+    for lost in hosts.iter().map(|host| cluster.node(*host)) {
+        wipe(&lost);
+        lost.edit().phase = Phase::Removed;
+    }
+}
+
 /// Loses the other nodes some time after the marker says `word`.  The recovery, through any crashes,
 /// must arrive at the files that an offline export has shown.
 fn recover_during_resync(word: &str) {
@@ -160,10 +207,7 @@ fn recover_during_resync(word: &str) {
         sleep(ms(log_uniform(100, 4000)));
         cluster.inject(Cut(around(HOST)));
     });
-    for lost in [1, 2].map(|host| cluster.node(host)) {
-        wipe(&lost);
-        lost.edit().phase = Phase::Removed;
-    }
+    lose(&cluster, &[1, 2]);
     if chance(0.5) {
         cluster.heal(cluster.inject(Down(HOST, PowerLoss)));
     }

@@ -18,19 +18,21 @@
 use super::Scenario;
 use super::caches::add_mount_with_timeout;
 use super::mounts::call_mount;
-use super::test_file::await_that;
+use super::test_file::{await_that, call};
 use crate::check::file::Run;
 use crate::host::WRITE_MAX;
 use crate::random::pick;
 use crate::scenario::cluster::Cluster;
-use crate::scenario::fault::Fault::StalledDisk;
+use crate::scenario::fault::Fault::{Cut, KillRaftd, Narrow, StalledDisk};
+use crate::scenario::fault::{LINK_RATE_MIN, around};
 use crate::scenario::formation::Layout;
 use crate::scenario::secs;
 use crate::scenario::unequal::Unequal;
 use crate::workload::{attr_of, create, write};
 use common::conf::DEFAULTS;
 use common::fs::InodeNo;
-use common::msg::ChannelKind;
+use common::lock::{LockKind, LockRange};
+use common::msg::{ChannelKind, FsOp};
 use common::timing::LOCK_LEASE_MIN;
 
 pub const SCENARIOS: &[Scenario] = scenarios![
@@ -38,6 +40,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     holder_behind_starved_link,
     holder_with_stalled_disk,
     paced_writes_do_not_time_out,
+    unlock_behind_repeated_writes,
 ];
 
 fn run(check: fn(&Unequal<'_>)) {
@@ -88,5 +91,61 @@ fn paced_writes_do_not_time_out() {
         fail!("pacing: a write fails: {e:?}");
     }
     mount.release(ino);
+    cluster.finish();
+}
+
+/// Writes that a mount repeats for a new raftd may have returned long ago.  So the next holder of a
+/// lock must see them all, even if they are in the backlog when the lock is released.
+fn unlock_behind_repeated_writes() {
+    const SIZE: u64 = 10 << 20;
+    let cluster = Cluster::form(Layout::static_peers(3).with_lock_lease(secs(30)));
+    cluster.finish();
+    let leader = cluster.leader();
+    let host = leader % 3 + 1;
+    let [holder, rival] =
+        [host, leader].map(|at| add_mount_with_timeout(&cluster, at, 2, secs(60)));
+    await_that("leases", || holder.has_lease() && rival.has_lease());
+    let new = |mount, name: &str| call_mount(mount, create(InodeNo::ROOT, name.into()));
+    let [locked, ino] =
+        ["guard", "repeated"].map(|name| attr_of(new(&holder, name).unwrap().0).ino);
+    let lookup = FsOp::Lookup {
+        parent: InodeNo::ROOT,
+        name: "guard".into(),
+    };
+    cluster.retry("lookup", || {
+        call_mount(&rival, lookup.clone()).map_err(|e| format!("{e:?}"))
+    });
+    let lock = FsOp::Lock {
+        ino: locked,
+        owner: 1,
+        pid: 1,
+        range: LockRange::WHOLE,
+        kind: LockKind::Exclusive,
+        wait: false,
+    };
+    call_mount(&holder, lock.clone()).expect("lock");
+
+    let cut = cluster.inject(Cut(around(host)));
+    let len = WRITE_MAX as u64;
+    let send = |number| {
+        let (op, data) = write(ino, Run { byte: 1, len }, number * len, false, false);
+        holder.send(op, data, ChannelKind::Control)
+    };
+    let _writes = Vec::from_iter((0..SIZE / len).map(send));
+    holder.unlock(locked, 1);
+    cluster.inject(KillRaftd(host));
+    cluster.inject(Narrow(around(host), LINK_RATE_MIN));
+    cluster.heal(cut);
+    cluster.retry("lock", || {
+        call_mount(&rival, lock.clone()).map_err(|e| format!("{e:?}"))
+    });
+    let attr = call(&cluster, leader, FsOp::Getattr { ino }, Vec::new()).expect("stat");
+    let size = attr_of(attr.0).size;
+    if size != SIZE {
+        fail!("locks: the next holder sees {size} of {SIZE} bytes");
+    }
+    rival.unlock(locked, 1);
+    holder.release(locked);
+    holder.release(ino);
     cluster.finish();
 }
