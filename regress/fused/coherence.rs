@@ -225,6 +225,36 @@ fn open_and_lock_see_the_current_size() {
     });
 }
 
+/// Mappings and readahead use the page cache even on a `strict` mount.  Linux discards the size in a
+/// GETATTR reply that meets the invalidation of those pages.
+#[test]
+#[cfg(target_os = "linux")]
+fn a_seek_on_a_strict_mount_sees_the_current_size() {
+    use nix::fcntl::{PosixFadviseAdvice::POSIX_FADV_WILLNEED, posix_fadvise};
+    let options = Options {
+        strict: true,
+        ..long_timeout()
+    };
+    let Some(m) = mount(options) else {
+        return;
+    };
+    m.raftd.create("f", &[b'.'; 9000]);
+    let mut file = File::open(m.path("f")).unwrap();
+    let reader = File::open(m.path("f")).unwrap();
+    let stop = AtomicBool::new(false);
+    thread::scope(|s| {
+        let _stop = Stop(&stop);
+        busy(s, &stop, || m.raftd.write("f", 10, b"theirs"));
+        busy(s, &stop, || {
+            posix_fadvise(&reader, 0, 0, POSIX_FADV_WILLNEED).unwrap();
+        });
+        for size in (9000..9400).step_by(10) {
+            m.raftd.write("f", size, b"0123456789");
+            assert_eq!(file.seek(SeekFrom::End(0)).unwrap(), size + 10);
+        }
+    });
+}
+
 /// A slow chmod(2) may apply its reply late, and that reply has an outdated size.
 #[test]
 fn a_lock_holder_sees_a_smaller_size() {

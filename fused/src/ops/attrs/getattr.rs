@@ -277,13 +277,9 @@ impl Ops {
                 let ttl = ops.open_gate(&mut state, ino, response.cache, ttl);
                 AttrOut { attr, ttl }
             });
-            let strict = state.strict;
             drop(state);
             // The kernel may still cache older attributes and serve the next stat(2) from them, so
             // wait for queued invalidations.  They can block, so wait only briefly.
-            if strict {
-                return reply(ops, out);
-            }
             let mut ticket = response.ticket;
             ticket.deadline = ticket.deadline.min(Instant::now() + FALLBACK_TIMEOUT);
             let size = out.as_ref().ok().map(|out| out.attr.size);

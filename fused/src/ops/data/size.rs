@@ -42,10 +42,10 @@ fn eof_of(response: &Response) -> Result<(u64, u8), Errno> {
 }
 
 impl State {
-    /// Whether a handle of `ino` relies on the size that Linux caches.  An SQLite index is private
-    /// to the mount (locks/index.rs).
+    /// Whether a handle of `ino` relies on the size that Linux caches, as seeks and mappings do even
+    /// on a `strict` mount.  An SQLite index is private to the mount (locks/index.rs).
     fn uses_kernel_size(&mut self, ino: InodeNo) -> bool {
-        let is_cached = self.cache_mode == CacheMode::Kernel && !self.strict;
+        let is_cached = self.cache_mode == CacheMode::Kernel;
         is_cached && self.inodes.is_open(ino) && !self.is_sqlite_index(ino)
     }
 
