@@ -25,7 +25,7 @@ use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -228,9 +228,14 @@ fn open_and_lock_see_the_current_size() {
 /// Mappings and readahead use the page cache even on a `strict` mount.  Linux discards the size in a
 /// GETATTR reply that meets the invalidation of those pages.
 #[test]
-#[cfg(target_os = "linux")]
 fn a_seek_on_a_strict_mount_sees_the_current_size() {
-    use nix::fcntl::{PosixFadviseAdvice::POSIX_FADV_WILLNEED, posix_fadvise};
+    const READ_AHEAD: &str = "
+import os, select, sys
+fd = os.open(sys.argv[1], os.O_RDONLY)
+os.write(1, b'.')
+while not select.select([0], [], [], 0)[0]:
+    os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_WILLNEED)
+";
     let options = Options {
         strict: true,
         ..long_timeout()
@@ -240,19 +245,22 @@ fn a_seek_on_a_strict_mount_sees_the_current_size() {
     };
     m.raftd.create("f", &[b'.'; 9000]);
     let mut file = File::open(m.path("f")).unwrap();
-    let reader = File::open(m.path("f")).unwrap();
+    let mut python = Command::new("python3");
+    python.args(["-c", READ_AHEAD]).arg(m.path("f"));
+    python.stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut reader = python.spawn().unwrap();
+    reader.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
     let stop = AtomicBool::new(false);
     thread::scope(|s| {
         let _stop = Stop(&stop);
         busy(s, &stop, || m.raftd.write("f", 10, b"theirs"));
-        busy(s, &stop, || {
-            posix_fadvise(&reader, 0, 0, POSIX_FADV_WILLNEED).unwrap();
-        });
         for size in (9000..9400).step_by(10) {
             m.raftd.write("f", size, b"0123456789");
             assert_eq!(file.seek(SeekFrom::End(0)).unwrap(), size + 10);
         }
     });
+    // This closes its standard input, which ends it.
+    assert!(reader.wait().unwrap().success());
 }
 
 /// A slow chmod(2) may apply its reply late, and that reply has an outdated size.
