@@ -265,6 +265,8 @@ fn the_parent_looks_up_no_path_without_a_server() {
     let options = "-E DFSD_BLOCKS_LOOKUPS=1 -s 200 \
         -e trace=%file,bind,connect,write,sendmsg,recvmsg,uname,sysinfo";
     let mut dfsd = start_traced(&dir, &Vec::from_iter(options.split(' ')));
+    // The first fused has the title of a standby until it gets its mount.
+    dfsd.wait_for("serving");
     let mut deaths = Vec::new();
     for (program, line) in [("fused", "serving"), ("raftd", "ready")] {
         wait_for_standbys(&dfsd);
