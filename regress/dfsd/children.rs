@@ -244,11 +244,11 @@ fn fused_lost_without_takeover() {
     }
     let dir = Dir::new("fused");
     let mut dfsd = start_installed(&dir);
-    let raftd = one(dfsd.children("raftd"));
+    let raftd = dfsd.child("raftd");
     let file = dir.mnt().join("file");
     fs::write(&file, "still here").expect("write");
 
-    let fused = one(dfsd.children("fused"));
+    let fused = dfsd.child("fused");
     lose_mount(&dir, &mut dfsd, fused);
     let name = dir.mnt();
     let line = format!("lost child: fused {} terminated; signal 9", name.display());
@@ -261,8 +261,8 @@ fn fused_lost_without_takeover() {
     assert!(Dir::is_mounted(&dir.mnt()));
     dfsd.wait_for("serving");
     assert_eq!(fs::read(&file).expect("read"), b"still here");
-    assert_ne!(one(dfsd.children("fused")), fused);
-    assert_eq!(one(dfsd.children("raftd")), raftd);
+    assert_ne!(dfsd.child("fused"), fused);
+    assert_eq!(dfsd.child("raftd"), raftd);
 }
 
 /// The parent is killed before it has replaced the lost fused.
@@ -274,8 +274,8 @@ fn fused_and_parent_lost() {
     let dir = Dir::new("both");
     let mut dfsd = start_installed(&dir);
     fs::write(dir.mnt().join("file"), "still here").expect("write");
-    let raftd = one(dfsd.children("raftd"));
-    let fused = one(dfsd.children("fused"));
+    let raftd = dfsd.child("raftd");
+    let fused = dfsd.child("fused");
     lose_mount(&dir, &mut dfsd, fused);
     dfsd.signal("KILL");
     dfsd.wait();
@@ -293,7 +293,7 @@ fn fail_raftd(dir: &Dir, dfsd: &mut Running) {
     let saved = dir.path.join("saved");
     fs::rename(&raftd, &saved).expect("rename");
     copy_program("/usr/bin/false", &raftd);
-    kill(one(dfsd.children("raftd")), "KILL");
+    kill(dfsd.child("raftd"), "KILL");
     dfsd.wait_for("lost child: raftd exited abnormally; status 1");
     assert_eq!(dfsd.wait().code(), Some(1));
     fs::rename(&saved, &raftd).expect("rename");
@@ -309,7 +309,7 @@ fn raftd_fails() {
     {
         let mut dfsd = start_installed(&dir);
         fs::write(&file, "still here").expect("write");
-        let fused = one(dfsd.children("fused"));
+        let fused = dfsd.child("fused");
         fail_raftd(&dir, &mut dfsd);
         wait_until("the end of fused", || !runs(fused));
     }
@@ -336,7 +336,7 @@ fn parent_lost() {
     }
     let dir = Dir::new("parent");
     let mut dfsd = start_current(&dir);
-    let children = [one(dfsd.children("raftd")), one(dfsd.children("fused"))];
+    let children = [dfsd.child("raftd"), dfsd.child("fused")];
     dfsd.signal("KILL");
     dfsd.wait();
     wait_ended(&dir, &children);
@@ -430,13 +430,13 @@ fn reload() {
     assert!(!Dir::is_mounted(&more));
 
     // The other mount keeps its fused until its own options change.
-    let fused = one(dfsd.children("fused"));
+    let fused = dfsd.child("fused");
     dir.put(
         "conf",
         &dir.conf().replace("timeout 60", "timeout 60\n\tauto no"),
     );
     must(dfsctl(&dir, &["reload"]), 0, "");
-    assert_eq!(one(dfsd.children("fused")), fused);
+    assert_eq!(dfsd.child("fused"), fused);
     dir.put("conf", &dir.conf().replace("timeout 60", "read only yes"));
     must(dfsctl(&dir, &["reload"]), 0, "");
     dfsd.wait_for(": detached");
@@ -463,7 +463,7 @@ fn reload() {
         assert_eq!(out.status.code(), Some(1));
         dfsd.wait_for(&format!("reload: {why}"));
     }
-    let fused = one(dfsd.children("fused"));
+    let fused = dfsd.child("fused");
     assert!(runs(fused) && Dir::is_mounted(&dir.mnt()));
     dir.put("conf", &dir.conf());
     must(dfsctl(&dir, &["reload"]), 0, "");

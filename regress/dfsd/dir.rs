@@ -255,6 +255,17 @@ impl Running {
         self.find_children(program, false)
     }
 
+    /// Its only child with that program name.  A new standby looks like a second one until it has
+    /// set its title, so this waits.
+    pub fn child(&self, program: &str) -> u32 {
+        let mut found = Vec::new();
+        wait_until(&format!("exactly one {program}"), || {
+            found = self.children(program);
+            found.len() == 1
+        });
+        found[0]
+    }
+
     pub fn standbys(&self, program: &str) -> Vec<u32> {
         self.find_children(program, true)
     }

@@ -100,7 +100,7 @@ fn a_failed_remount_is_retried_automatically() {
     dfsd.wait_for("serving");
     wait_current(&dir);
     fs::write(dir.mnt().join("file"), "still here").expect("write");
-    let fused = one(dfsd.children("fused"));
+    let fused = dfsd.child("fused");
     lose_mount(&dir, &mut dfsd, fused);
     for _ in 0..2 {
         dfsd.wait_for("mount: Invalid argument");
@@ -155,7 +155,7 @@ fn dead_mounts_are_not_unmounted() {
     dfsd.wait_for("serving");
     wait_current(&dir);
     fs::write(&file, "still here").expect("write");
-    let fused = one(dfsd.children("fused"));
+    let fused = dfsd.child("fused");
     lose_mount(&dir, &mut dfsd, fused);
     dfsd.wait_for("replacing a dead mount");
     dfsd.wait_for("serving");
@@ -193,7 +193,7 @@ fn mounted_below_a_symbolic_link() {
     dfsd.wait_for("serving");
     wait_current(&dir);
     fs::write(below.join("file"), "still here").expect("write");
-    let fused = one(dfsd.children("fused"));
+    let fused = dfsd.child("fused");
     lose_mount(&dir, &mut dfsd, fused);
     dfsd.wait_for("replacing a dead mount");
     dfsd.wait_for("serving");
@@ -218,7 +218,7 @@ fn fused_lost_while_unmounting() {
         &[CHILDREN_TOO, "-e", "inject=umount2:delay_enter=3s:when=1"],
     );
     dfsd.wait_for("serving");
-    let fused = one(dfsd.children("fused"));
+    let fused = dfsd.child("fused");
     let lookups = dfsd.children("dfsd");
     std::thread::scope(|s| {
         let umount = s.spawn(|| mount_dfs(&dir, &["-u", mnt.to_str().expect("UTF-8")]));
@@ -245,7 +245,7 @@ fn parent_lost_while_unmounting() {
     dfsd.wait_for("serving");
     wait_current(&dir);
     fs::write(dir.mnt().join("file"), "still here").expect("write");
-    let raftd = one(dfsd.children("raftd"));
+    let raftd = dfsd.child("raftd");
     dfsd.signal("TERM");
     wait_until("a bare directory", || !Dir::is_mounted(&dir.mnt()));
     dfsd.signal("KILL");

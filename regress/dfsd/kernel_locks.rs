@@ -113,8 +113,8 @@ fn promoted_standbys_need_no_lock() {
     must(dfsctl(&dir, &["status"]), 0, "");
 
     // regress/fused/ tests the other threads of fused.
-    must_need_no_lock(&confined_calls(&dir, one(dfsd.children("fused"))));
-    let raftd = confined_calls(&dir, one(dfsd.children("raftd")));
+    must_need_no_lock(&confined_calls(&dir, dfsd.child("fused")));
+    let raftd = confined_calls(&dir, dfsd.child("raftd"));
     must_need_no_lock(&raftd);
     let threads = started_threads(&dir, &raftd);
     assert!(!threads.is_empty());
@@ -126,7 +126,7 @@ fn servers_dump_no_core() {
     let Some((dfsd, _dir)) = start_with_standbys("servers_dump_no_core", "-e trace=none") else {
         return;
     };
-    assert!(is_core_dump_disabled(one(dfsd.children("fused"))));
+    assert!(is_core_dump_disabled(dfsd.child("fused")));
     assert!(is_core_dump_disabled(one(dfsd.standbys("fused"))));
     wait_until("two lookup processes without core dumps", || {
         let lookups = dfsd.children("lookup");
@@ -138,7 +138,7 @@ fn servers_dump_no_core() {
 fn trace_watchdog(test: &str) -> Option<Vec<Vec<String>>> {
     let options = "-ff -e trace=%process,%file,recvmsg,uname,sysinfo";
     let (mut dfsd, dir) = start_with_standbys(test, options)?;
-    let watchdog = one(dfsd.children("watchdog"));
+    let watchdog = dfsd.child("watchdog");
     let children = ["raftd", "fused"].map(|program| one(dfsd.children(program)));
     let threads = || {
         let main = calls_of(&dir, watchdog);
@@ -188,7 +188,7 @@ fn a_blocked_hook_does_not_block_the_parent() {
     let hook = "hook h {\non quorum\nrun true\nuser nobody\n}\n";
     node.dir.put("conf", &(node.dir.conf() + hook));
 
-    let fused = one(node.dfsd.children("fused"));
+    let fused = node.dfsd.child("fused");
     let forks = node.dfsd.children("dfsd");
     kill(fused, "STOP");
     node.dfsd.signal("HUP");
@@ -214,12 +214,12 @@ fn no_device_is_opened_without_a_server() {
     };
     let standby = one(dfsd.standbys("raftd"));
     kill(standby, "STOP");
-    kill(one(dfsd.children("raftd")), "KILL");
+    kill(dfsd.child("raftd"), "KILL");
     dfsd.wait_for("raftd: restarting");
     kill(one(dfsd.standbys("fused")), "KILL");
     dfsd.wait_for("lost child: standby");
     dir.put("refuse", "");
-    kill(one(dfsd.children("fused")), "KILL");
+    kill(dfsd.child("fused"), "KILL");
     dfsd.wait_for("cannot be taken over: replacing it");
     kill(standby, "CONT");
     dfsd.wait_for("serving");

@@ -38,7 +38,7 @@ impl Node {
 
     /// Begins a reload that waits for a stopped fused.  Returns dfsctl and that fused.
     fn stall_reload(&mut self) -> (Child, u32) {
-        let fused = one(self.dfsd.children("fused"));
+        let fused = self.dfsd.child("fused");
         // Closing an inherited descriptor of the mount would block the programs started from here.
         self.file = OpenFile::create(&self.dir.path, "local");
         kill(fused, "STOP");
@@ -66,7 +66,7 @@ fn a_reload_keeps_raftd_and_the_mount() {
         };
         let raftd = node.dfsd.children("raftd");
         for option in ["timeout 50", "dirty yes", "timeout 60"] {
-            let fused = one(node.dfsd.children("fused"));
+            let fused = node.dfsd.child("fused");
             must_succeed(node.reload(option));
             node.dfsd.wait_for(": taken over");
             node.file.must_work();
@@ -157,7 +157,7 @@ fn kills_in_a_reload() {
     let Some(mut node) = Node::start("reload_kills") else {
         return;
     };
-    let raftd = one(node.dfsd.children("raftd"));
+    let raftd = node.dfsd.child("raftd");
     let (request, fused) = node.stall_reload();
     kill(raftd, "KILL");
     must_fail(request, "closed");

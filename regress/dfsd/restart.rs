@@ -75,15 +75,15 @@ fn raftd_is_killed() {
     let dir = Dir::new("raftd-killed");
     let mut dfsd = start_current(&dir);
     let mut file = OpenFile::create(&dir.mnt(), "file");
-    let fused = one(dfsd.children("fused"));
+    let fused = dfsd.child("fused");
     for _ in 0..3 {
-        kill(one(dfsd.children("raftd")), "KILL");
+        kill(dfsd.child("raftd"), "KILL");
         dfsd.wait_for("lost child: raftd terminated; signal 9");
         dfsd.wait_for("raftd: restarting");
         file.must_work();
     }
     assert!(!dfsd.log.iter().any(|line| line.contains("keeps crashing")));
-    assert_eq!(one(dfsd.children("fused")), fused);
+    assert_eq!(dfsd.child("fused"), fused);
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn stops_during_backoff(name: &str, command: &str, lines: &[String]) {
     let mut dfsd = start_installed(&dir);
     kill_standby(&mut dfsd, "raftd");
     replace_raftd(&dir, command);
-    kill(one(dfsd.children("raftd")), "KILL");
+    kill(dfsd.child("raftd"), "KILL");
     for line in lines {
         dfsd.wait_for(line);
     }
@@ -147,16 +147,16 @@ fn restart_and_init_keep_the_mount() {
     dir.put("conf", &lines.concat());
     let mut dfsd = start(&dir);
     dfsd.wait_for("serving");
-    let first = one(dfsd.children("fused"));
+    let first = dfsd.child("fused");
     restart(&dir);
     wait_until("the old fused", || !dfsd.children("fused").contains(&first));
     assert!(dfsd.wait_for("mount ").ends_with(": taken over"));
-    let fused = one(dfsd.children("fused"));
+    let fused = dfsd.child("fused");
     let init = dfsctl(&dir, &["init", "test"]);
     assert!(init.status.success(), "{}", text(&init));
     dfsd.wait_for("raftd: restarting");
     OpenFile::create(&dir.mnt(), "file");
-    assert_eq!(one(dfsd.children("fused")), fused);
+    assert_eq!(dfsd.child("fused"), fused);
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn fused_is_killed() {
     let mut file = OpenFile::create(&dir.mnt(), "file");
     // SIGKILL never counts as a crash.
     for _ in 0..5 {
-        kill(one(dfsd.children("fused")), "KILL");
+        kill(dfsd.child("fused"), "KILL");
         dfsd.wait_for("lost child: fused");
         dfsd.wait_for("taken over");
         file.must_work();
@@ -180,7 +180,7 @@ fn fused_is_killed() {
     drop(file);
     // Only a crash soon after the start counts, so a slow machine may need more than three.
     let is_given_up = (0..10).any(|_| {
-        kill(one(dfsd.children("fused")), "USR1");
+        kill(dfsd.child("fused"), "USR1");
         dfsd.wait_for("taken over").contains("cannot be")
     });
     assert!(is_given_up);

@@ -81,7 +81,7 @@ impl Node {
 
     /// Begins a restart that waits for a stopped fused.  Returns dfsctl and that fused.
     fn stall_hand_over(&mut self) -> (Child, u32) {
-        let fused = one(self.dfsd.children("fused"));
+        let fused = self.dfsd.child("fused");
         // Closing an inherited descriptor of the mount would block the programs started from here.
         self.file = OpenFile::create(&self.dir.path, "local");
         kill(fused, "STOP");
@@ -220,7 +220,7 @@ fn check_hangs() {
     wait_until("the end of the check", || !runs(check));
 
     let (request, check) = node.stall_check();
-    kill(one(node.dfsd.children("raftd")), "KILL");
+    kill(node.dfsd.child("raftd"), "KILL");
     must_fail(request, "closed by dfsd");
     wait_until("the end of the check", || !runs(check));
     node.file.must_work();
@@ -285,7 +285,7 @@ fn kills_in_hand_over() {
     let Some(mut node) = Node::start("kills_in_hand_over") else {
         return;
     };
-    let raftd = one(node.dfsd.children("raftd"));
+    let raftd = node.dfsd.child("raftd");
     let (mut request, fused) = node.stall_hand_over();
     // This answer follows the one to the first request.
     must_fail(node.request(), BUSY);

@@ -100,7 +100,7 @@ fn a_late_successor_leaves_a_dead_mount() {
     };
     // Closing an inherited descriptor of the mount would block the programs started from here.
     node.file = OpenFile::create(&node.dir.path, "local");
-    let fused = one(node.dfsd.children("fused"));
+    let fused = node.dfsd.child("fused");
     // The parent replaces a lost watchdog.
     let watchdog = node.dfsd.children("watchdog");
     kill(watchdog[0], "KILL");
@@ -135,9 +135,9 @@ fn a_blocked_standby_does_not_block_the_parent() {
             .success()
     );
     node.install("raftd", &format!("read line <'{}'", gate.display()));
-    kill(one(node.dfsd.children("raftd")), "KILL");
+    kill(node.dfsd.child("raftd"), "KILL");
     let gate = fs::OpenOptions::new().write(true).open(gate).expect("open");
-    kill(one(node.dfsd.children("fused")), "KILL");
+    kill(node.dfsd.child("fused"), "KILL");
     node.dfsd.wait_for("taken over");
     node.file.must_work();
     drop(gate);
@@ -152,7 +152,7 @@ fn waiting_calls_do_not_block_a_late_raftd() {
     };
     kill(one(node.dfsd.standbys("raftd")), "KILL");
     node.dfsd.wait_for("lost child: standby for raftd");
-    kill(one(node.dfsd.children("raftd")), "KILL");
+    kill(node.dfsd.child("raftd"), "KILL");
     node.dfsd.wait_for("ready");
     node.file.must_work();
     must_be_quiet(&node.dfsd);
