@@ -15,7 +15,7 @@
 //! A child process and the imsg channel to it.  A message that does not decode is fatal.
 
 use common::fatal;
-use common::imsg::{Imsgbuf, Message, ReadStatus};
+use common::imsg::{Imsg, ImsgError, Imsgbuf, Message, ReadStatus};
 use common::log::{self, reason};
 use common::msg::{FusedToParent, PARENT_FRAME_MAX, ParentToFused};
 use common::proc::{self, Pid};
@@ -109,10 +109,11 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
         Self::exec(program, &crate::libexec::path(program, debug), None, debug)
     }
 
-    /// Forks and executes dfsd as a hook process; `await_exec` tells the result.
-    pub fn start_hook(debug: bool) -> Result<Self, String> {
+    /// Forks and executes dfsd as a hook or service process, which `flag` selects; `await_exec`
+    /// tells the result.
+    pub fn start_dfsd(role: &'static str, flag: &str, debug: bool) -> Result<Self, String> {
         let path = crate::libexec::dfsd().ok_or("dfsd not found: start it by its full path")?;
-        Self::exec("hook", path, Some(crate::hook::FLAG), debug)
+        Self::exec(role, path, Some(flag), debug)
     }
 
     /// Forks and executes `path` with a new channel, without waiting for exec(2).  `program` names
@@ -281,4 +282,21 @@ pub fn channel_pair(bytes: usize) -> io::Result<(OwnedFd, OwnedFd)> {
     set_bufs(a.as_fd(), bytes)?;
     set_bufs(b.as_fd(), bytes)?;
     Ok((a, b))
+}
+
+/// In a child that is dfsd executed again: the next message that has arrived, if any.  Fails once
+/// the channel is closed or broken.
+pub fn receive<Tx: Message, Rx: Message>(
+    chan: &mut Imsgbuf<Tx, Rx>,
+) -> Result<Option<Imsg<Rx>>, ImsgError> {
+    loop {
+        if let Some(imsg) = chan.get()? {
+            return Ok(Some(imsg));
+        }
+        match chan.read()? {
+            ReadStatus::Data => (),
+            ReadStatus::WouldBlock => return Ok(None),
+            ReadStatus::Closed => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+        }
+    }
 }

@@ -21,6 +21,7 @@
 //!                +- fused      one for each mount; serves FUSE by asking raftd
 //!                +- discover   one for each discovery source; runs as nobody
 //!                +- hook       one for each hook; runs its command, as its user
+//!                +- service    one for each service; runs its commands and sets its addresses
 //!                +- lookup     one for each mount; looks up directories there for its fused
 //!                +- watchdog   on OpenBSD, one for each mount; ends it if it has no fused
 //! ```
@@ -36,7 +37,8 @@
 //! | `child`, `libexec` | a child process and its imsg channel; finding its program    |
 //! | `mount`, `covered` | mount and unmount; keeping the covered directory immutable   |
 //! | `discover`, `srv`  | the discovery processes; decoding DNS SRV answers            |
-//! | `hook`             | the hook process                                             |
+//! | `hook`, `service`  | the hook process; the service process                        |
+//! | `shell`            | one run of a command in either of them                       |
 //! | `lookup`           | the lookup process                                           |
 //! | `watchdog`         | the watchdog process, and the FUSE device that it can close  |
 //! | `kernel_locks`     | no code: the calls that could hang OpenBSD                   |
@@ -70,7 +72,9 @@ mod libexec;
 mod lookup;
 mod mount;
 mod parent;
+mod service;
 mod setup;
+mod shell;
 mod srv;
 mod watchdog;
 
@@ -165,6 +169,7 @@ fn main() {
     let mut args = std::env::args_os().skip(1);
     match (args.next(), args.next()) {
         (Some(flag), _) if flag == hook::FLAG => hook::main(),
+        (Some(flag), _) if flag == service::FLAG => service::main(),
         (Some(flag), Some(point)) if flag == lookup::FLAG => {
             lookup::main(point.as_ref(), args.any(|arg| arg == "-d"))
         }

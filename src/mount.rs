@@ -108,6 +108,14 @@ pub fn check(point: &Path) -> Result<Mounted, String> {
     Ok(found)
 }
 
+/// Makes the mount point of a service immutable, so that the service cannot start on the local disk.
+pub fn reserve(point: &Path) {
+    // The first mount reports any problem.
+    if check(point) == Ok(Mounted::Nothing) {
+        covered::protect(point);
+    }
+}
+
 /// Makes the covered directory immutable and mounts on it.  Nothing may be mounted there yet.
 pub fn attach(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> io::Result<Covered> {
     let covered = covered::protect(&m.point);

@@ -17,6 +17,7 @@
 
 use crate::fs::{NodeId, id};
 use crate::hook::Hook;
+use crate::service::{Service, ServiceRule};
 use crate::timing::LOCK_LEASE_MIN;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -131,11 +132,22 @@ pub struct Conf {
     /// Only in the parent: raftd must not learn the commands.  Names are unique.
     #[serde(skip)]
     pub hooks: Vec<Hook>,
+    /// Only in the parent, like `hooks`.  Each has one of `mounts` as its volume.
+    #[serde(skip)]
+    pub services: Vec<Service>,
 }
 
 impl Conf {
     pub fn peer(&self, id: NodeId) -> Option<&Peer> {
         self.peers.iter().find(|p| p.id == id)
+    }
+
+    /// Each service with its volume.
+    pub fn volumes(&self) -> impl Iterator<Item = (&Service, &Mount)> {
+        let volume = |it: &Service| self.mounts.iter().find(|m| m.point == it.point);
+        self.services
+            .iter()
+            .filter_map(move |it| Some((it, volume(it)?)))
     }
 
     pub fn mount(&self, id: MountId) -> Option<&Mount> {
@@ -237,6 +249,9 @@ pub struct Mount {
     pub fence_mount: bool,
     /// Requests wait for a quorum until `timeout`, however long the node has been without one.
     pub wait: bool,
+    /// The mount is the volume of this service, and is attached only while this node holds that.
+    /// It is then `local_lock` and `wait`, and not `auto`.
+    pub service: Option<ServiceRule>,
 }
 
 /// The users who may enter the top directory of a snapshot mount.
@@ -271,6 +286,7 @@ impl Mount {
             snapshots: None,
             fence_mount: false,
             wait: false,
+            service: None,
         }
     }
 
@@ -329,6 +345,7 @@ mod tests {
                 ..Mount::new(MountId(0), "/mnt/a b".into())
             }],
             hooks: Vec::new(),
+            services: Vec::new(),
         };
         let bytes = postcard::to_vec(&conf).unwrap();
         assert_eq!(postcard::from_bytes::<Conf>(&bytes).unwrap(), conf);

@@ -27,6 +27,7 @@ pub mod lock;
 pub mod margin;
 pub mod member;
 mod requests;
+pub mod service;
 pub mod snapshot;
 
 pub use self::attach::{CtlAttach, Restriction};
@@ -169,6 +170,14 @@ pub enum CtlReq {
     Margin(margin::Demand),
     /// Answered with Cluster, and an Overview of each member.
     ShowCluster,
+    ShowServices,
+    /// Answered once the command is committed, before the service has followed it.
+    Service(String, service::ServiceCommand),
+    /// Keeps all services off a node, or allows them there again.
+    Drain {
+        node: NodeId,
+        is_drained: bool,
+    },
 }
 
 /// A path in a request.  serde rejects a `PathBuf` that is not UTF-8; this takes any bytes.
@@ -259,6 +268,7 @@ pub enum CtlRep {
     Margin(margin::Margin),
     Cluster(cluster::CtlCluster),
     Overview(cluster::CtlOverview),
+    Service(service::CtlService),
 }
 
 /// The progress of a node's resync (snapshot transfer).
@@ -533,6 +543,8 @@ pub enum CtlResult {
     UnknownPeer,
     /// The node to be replaced joined with a token, so it is not a static peer.
     NotInConf,
+    /// The mount is the volume of a service.
+    Volume,
 }
 
 impl fmt::Display for CtlResult {
@@ -556,6 +568,7 @@ impl fmt::Display for CtlResult {
                 "no eligible leader: it must be a healthy voter that is up to date, with a correct clock"
             }
             CtlResult::NoSuchNode => "no such node",
+            CtlResult::Volume => "belongs to a service: use dfsctl service",
             CtlResult::UnknownPeer => {
                 "this node has never connected to it: use a node that has; if none has, just start it"
             }
@@ -629,6 +642,9 @@ message!(CtlReq, 7, {
     CtlReq::ShowNames => "IMSG_CTL_SHOW_NAME",
     CtlReq::Margin(..) => "IMSG_CTL_MARGIN",
     CtlReq::ShowCluster => "IMSG_CTL_SHOW_CLUSTER",
+    CtlReq::ShowServices => "IMSG_CTL_SHOW_SERVICES",
+    CtlReq::Service(..) => "IMSG_CTL_SERVICE",
+    CtlReq::Drain { .. } => "IMSG_CTL_DRAIN",
 }, fd: CtlReq::AttachFiles);
 
 message!(CtlRep, 8, {
@@ -667,4 +683,5 @@ message!(CtlRep, 8, {
     CtlRep::MountRoot(..) => "IMSG_CTL_MOUNT_ROOT",
     CtlRep::Margin(..) => "IMSG_CTL_MARGIN",
     CtlRep::Cluster(..) | CtlRep::Overview(..) => "IMSG_CTL_SHOW_CLUSTER",
+    CtlRep::Service(..) => "IMSG_CTL_SHOW_SERVICES",
 });

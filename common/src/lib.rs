@@ -25,6 +25,7 @@
 //! | `conf`                | the parsed configuration, its defaults and limits           |
 //! | `timing`              | the times on which all nodes must agree                     |
 //! | `hook`                | the configuration of hooks; messages of the hook processes  |
+//! | `service`             | the same for services                                       |
 //! | `lookup`              | messages between fused and the lookup process               |
 //! | `fs`, `lock`, `xattr` | IDs, attributes, errors and limits of the file system       |
 //! | `edit`                | the names, permissions and data that an operation changes   |
@@ -85,6 +86,7 @@ pub mod msg;
 pub mod node_name;
 pub mod proc;
 pub mod rdev;
+pub mod service;
 pub mod snapshot;
 #[allow(unsafe_code)]
 pub mod sys;

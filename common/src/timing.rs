@@ -144,6 +144,18 @@ pub const fn lock_grace(length: Duration) -> Duration {
     Duration::from_millis(length.as_millis() as u64 / 4)
 }
 
+// The leases of services (raftd/src/node/services/lease.rs).
+
+/// The length of a service's lease during dfsctl restart, unless its own is longer.  A voter that
+/// has just started assumes that it has granted such a lease, so this must never be raised alone.
+pub const RESTART_LEASE: Duration = Duration::from_secs(30);
+
+/// How long after the end of a service's lease of this `length` another node may get the service.
+/// That allows for clock drift, and for the removal of the old holder's addresses.
+pub fn service_margin(length: Duration) -> Duration {
+    length / 10
+}
+
 const _: () = {
     let delegation = DELEGATION_LEASE.as_millis();
     let locks = LOCK_LEASE_MIN.as_millis();

@@ -15,11 +15,12 @@
 //! Checks that statements agree with each other, and fills in the defaults.
 
 use super::parser::{Location, Parser};
-use super::print;
-use common::conf::{self, Conf, DEFAULTS, Group, Mount, Peer, Source};
+use super::{print, service};
+use common::conf::{self, Conf, DEFAULTS, Group, Mount, MountId, Peer, Source};
 use common::fs::NodeId;
 use common::hook::Hook;
 use common::log_warnx;
+use common::service::Service;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -45,6 +46,14 @@ pub struct Draft {
     pub peers: Vec<(Peer, Location)>,
     pub mounts: Vec<(Mount, Location)>,
     pub hooks: Vec<(Hook, Location)>,
+    pub services: Vec<(Service, Location)>,
+}
+
+impl Draft {
+    /// A mount's ID is its position among the mounts.
+    pub fn next_mount_id(&self) -> MountId {
+        MountId(u32::try_from(self.mounts.len()).unwrap_or(u32::MAX))
+    }
 }
 
 /// Adds a peer, and reports an unusable or duplicate address, a duplicate ID or too many peers.
@@ -144,6 +153,7 @@ pub fn finish(p: &mut Parser, file: &Path, draft: Draft) -> Option<Conf> {
         p.error(at, "node without any peer");
     }
     let (data, socket) = check_paths(p, &draft);
+    service::check_addresses(p, &draft);
     // After an error the node's own peer statement may be the one that failed.
     if !p.errors.is_empty() {
         return None;
@@ -183,6 +193,7 @@ pub fn finish(p: &mut Parser, file: &Path, draft: Draft) -> Option<Conf> {
         peers: draft.peers.into_iter().map(|(peer, _)| peer).collect(),
         mounts: draft.mounts.into_iter().map(|(mount, _)| mount).collect(),
         hooks: draft.hooks.into_iter().map(|(hook, _)| hook).collect(),
+        services: draft.services.into_iter().map(|(it, _)| it).collect(),
     })
 }
 

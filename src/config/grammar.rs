@@ -19,8 +19,9 @@ use super::hook;
 use super::lex::Kind;
 use super::parser::{Keywords, Location, Parsed, Parser, Rule, lookup, many, one};
 use super::print;
+use super::service;
 use super::value::show;
-use common::conf::{self, DEFAULTS, Group, Mount, MountId, Peer, SnapshotAccess, Source};
+use common::conf::{self, DEFAULTS, Group, Mount, Peer, SnapshotAccess, Source};
 use common::ctl::snapshot::Period;
 use common::fs::NodeId;
 use common::log::reason;
@@ -70,6 +71,7 @@ pub const STATEMENTS: &[Rule<Draft>] = &[
         Ok(())
     }),
     one("scrub", scrub),
+    many("service", service::parse).unreserved(),
     one("socket", |p, draft, at| {
         draft.socket = Some((p.path("socket", conf::SOCKET_PATH_MAX, at)?, at.clone()));
         Ok(())
@@ -94,7 +96,7 @@ const PEER_OPTIONS: &[Rule<PeerOptions>] = &[
     }),
 ];
 
-const MOUNT_OPTIONS: &[Rule<Mount>] = &[
+pub const MOUNT_OPTIONS: &[Rule<Mount>] = &[
     one("ahead", |p, m, _| p.yesno(&mut m.ahead)),
     one("async append", |p, m, _| p.yesno(&mut m.async_append)),
     one("async close", |p, m, _| p.yesno(&mut m.async_close)),
@@ -251,10 +253,9 @@ fn hook(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
     hook::parse(p, &mut draft.hooks, at)
 }
 
-/// Parses `mount directory [{ options }]`.  The mount's ID is its position among the mounts.
+/// Parses `mount directory [{ options }]`.
 fn mount(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
-    let id = MountId(u32::try_from(draft.mounts.len()).unwrap_or(u32::MAX));
-    let mut mount = Mount::new(id, p.directory("mount", at)?);
+    let mut mount = Mount::new(draft.next_mount_id(), p.directory("mount", at)?);
     if p.peek() == Kind::Open {
         p.block("mount", MOUNT_OPTIONS, &mut mount)?;
     }

@@ -184,20 +184,30 @@ fn check_lock(
     }
 }
 
-/// Warns about each program of a hook that lies in a mount, where root on any node can replace it.
+/// Warns about each program of a hook or service that lies in a mount, where root on any node can
+/// replace it.
 pub fn warn(conf: &Conf) {
     let is_mounted = |word: &&str| {
         let mut mounts = conf.mounts.iter();
         mounts.any(|mount| Path::new(word).starts_with(&mount.point))
     };
-    for Hook { rule, command } in &conf.hooks {
-        for program in programs(&command.run).filter(is_mounted) {
-            let name = &rule.name;
-            let user = &command.user;
+    let warn = |what: &str, name: &str, line: &str, user: &str| {
+        for program in programs(line).filter(is_mounted) {
             log_warnx!(
-                "warning: hook {name}: {program} is in a mount, so every node can run \
+                "warning: {what} {name}: {program} is in a mount, so every node can run \
                  commands here as {user}: use a local copy"
             );
+        }
+    };
+    for Hook { rule, command } in &conf.hooks {
+        warn("hook", &rule.name, &command.run, &command.user);
+    }
+    for service in &conf.services {
+        for line in [&service.start, &service.stop]
+            .into_iter()
+            .chain(&service.check)
+        {
+            warn("service", &service.name, line, "root");
         }
     }
 }

@@ -25,6 +25,7 @@ mod host;
 mod lex;
 mod parser;
 mod print;
+mod service;
 mod value;
 
 pub use file::read_secret;

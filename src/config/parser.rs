@@ -387,6 +387,7 @@ impl Parser {
         let opened = self.location().line;
         self.require(&Kind::Open)?;
         self.last_scope += 1;
+        let scope = self.last_scope;
         while !self.take(&Kind::Close) {
             match self.peek() {
                 Kind::Newline => drop(self.tokens.pop_front()),
@@ -402,7 +403,7 @@ impl Parser {
                     break;
                 }
                 _ => {
-                    if self.option(what, table, into).is_err() {
+                    if self.option(what, table, scope, into).is_err() {
                         self.skip(true);
                     }
                 }
@@ -419,11 +420,17 @@ impl Parser {
 
     /// Parses one option in the block of the statement `what`.  It leaves the newline or closing
     /// brace that must follow.
-    fn option<T>(&mut self, what: &str, table: &'static [Rule<T>], into: &mut T) -> Parsed<()> {
+    fn option<T>(
+        &mut self,
+        what: &str,
+        table: &'static [Rule<T>],
+        scope: u32,
+        into: &mut T,
+    ) -> Parsed<()> {
         let at = self.location();
         let what = format!("{what} option");
         let word = self.word(&format!("a {what}"))?;
-        self.apply_rule(&what, table, self.last_scope, &word, into, &at)?;
+        self.apply_rule(&what, table, scope, &word, into, &at)?;
         match self.peek() {
             Kind::Newline | Kind::Close => Ok(()),
             _ => Err(self.expected("end of line")),

@@ -18,6 +18,7 @@
 use common::conf::{Conf, DEFAULTS, Mount, Peer, SnapshotAccess, Source};
 use common::ctl::snapshot::Period;
 use common::hook::{Hook, HookCommand, HookEvent, HookRule};
+use common::service::{Service, ServiceRule};
 use std::net::SocketAddr;
 use std::path::Path;
 
@@ -26,7 +27,7 @@ pub fn print_config(conf: &Conf) -> String {
     let Conf {
         cluster, node, name, listen, data, socket, socket_group, lock_lease, log_limit, log_slow,
         reserve, scrub_rate, scrub_hours, scrub_interval, discover, peers, mounts, hooks,
-        skips_drive_flush,
+        skips_drive_flush, services,
     } = conf;
     let mut out = String::new();
     if !cluster.is_empty() {
@@ -72,7 +73,13 @@ pub fn print_config(conf: &Conf) -> String {
         out.push('\n');
     }
     out.extend(peers.iter().map(print_peer));
-    out.extend(mounts.iter().map(print_mount));
+    for mount in mounts {
+        let service = services.iter().find(|it| it.point == mount.point);
+        out += &match service.zip(mount.service.as_ref()) {
+            Some((service, rule)) => print_service(service, rule, mount),
+            None => print_mount(mount),
+        };
+    }
     out.extend(hooks.iter().map(print_hook));
     out
 }
@@ -99,7 +106,7 @@ fn print_mount(mount: &Mount) -> String {
     let Mount {
         id: _, point, subtree, read_only, timeout, nosuid, nodev, noexec, noatime, grpid, strict,
         dirty, maxage, local_lock, async_close, async_append, ahead, auto, snapshots, fence_mount,
-        wait,
+        wait, service: _,
     } = mount;
     let mut out = format!("\nmount {} {{\n", path(point));
     out += &format!("\tsubtree {}\n", path(subtree));
@@ -131,6 +138,36 @@ fn print_mount(mount: &Mount) -> String {
     if *wait {
         out += "\twait yes\n";
     }
+    out + "}\n"
+}
+
+fn print_service(service: &Service, rule: &ServiceRule, mount: &Mount) -> String {
+    #[rustfmt::skip]
+    let Service { name, point: _, start, stop, check, addresses, interval, timeout } = service;
+    #[rustfmt::skip]
+    let ServiceRule { name: _, priority, lease } = rule;
+    let mut out = format!("\nservice {} {{\n", quote(name));
+    out.extend(
+        print_mount(mount)
+            .trim()
+            .lines()
+            .map(|line| format!("\t{line}\n")),
+    );
+    out += &format!("\tstart {}\n", quote(start));
+    out += &format!("\tstop {}\n", quote(stop));
+    if let Some(check) = check {
+        out += &format!("\tcheck {}\n", quote(check));
+    }
+    for address in addresses {
+        out += &match &address.interface {
+            Some(name) => format!("\taddress {address} interface {}\n", quote(name)),
+            None => format!("\taddress {address}\n"),
+        };
+    }
+    out += &format!("\tpriority {priority}\n");
+    out += &format!("\tlease {}\n", lease.as_secs());
+    out += &format!("\tinterval {}\n", interval.as_secs());
+    out += &format!("\ttimeout {}\n", timeout.as_secs());
     out + "}\n"
 }
 

@@ -19,7 +19,7 @@
 
 use super::{Parent, Stop};
 use crate::child::Child;
-use crate::hook::EXIT_LIMIT;
+use crate::hook::{EXIT_LIMIT, FLAG};
 use common::hook::{Hook, HookToParent, ParentToHook};
 use common::log::reason;
 use common::log_warnx;
@@ -74,7 +74,7 @@ impl HookSlot {
     ) -> Result<(), String> {
         self.start = Instant::now();
         let (ours, theirs) = socketpair().map_err(|e| format!("socketpair: {}", reason(&e)))?;
-        let process = Child::start_hook(debug);
+        let process = Child::start_dfsd("hook", FLAG, debug);
         let pid = process
             .as_ref()
             .map_or(0, |p| p.pid.as_raw().unsigned_abs());
@@ -208,12 +208,17 @@ impl Parent {
     }
 
     /// Tells the hook processes to exit and waits for them, since each may run its command a last
-    /// time.  Otherwise a service manager would kill them, or start the next dfsd beside them.
+    /// time.  Otherwise a service manager would kill them, or start the next dfsd beside them.  The
+    /// same holds for service processes, which stop their services.
     pub fn finish_hooks(&mut self) {
         self.close_hooks();
-        while self.awaits_hooks() {
+        let until = Instant::now() + EXIT_LIMIT;
+        while self.awaits_hooks() || self.has_service_processes() && Instant::now() < until {
             match proc::reap() {
-                Some((pid, exit)) => self.hook_exited(pid, exit),
+                Some((pid, exit)) => {
+                    self.hook_exited(pid, exit);
+                    self.service_exited(pid, exit);
+                }
                 None => {
                     self.hooks.iter_mut().for_each(HookSlot::kill_if_late);
                     sleep(EXIT_POLL);

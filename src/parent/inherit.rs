@@ -42,7 +42,10 @@
 //! |                | `subtree`            | as in the old configuration                          |
 //! |                | `flags`              | those that are set, separated by commas: ro, nosuid, |
 //! |                |                      | nodev, noexec, noatime, strict, local_lock,          |
-//! |                |                      | snapshots_root, snapshots_public                     |
+//! |                |                      | snapshots_root, snapshots_public, service            |
+//! |                | `service`            | if it may run: starting, running, stopping, unknown  |
+//! |                | `fence`, `until`     | unless unknown: its grant, and the end of its lease  |
+//! |                |                      | in milliseconds on the boot clock                    |
 //!
 //! Children still run only if the reader has announced `preflight::INHERITS_CHILDREN`.
 //!
@@ -56,6 +59,7 @@ use common::conf::{Conf, Mount, SnapshotAccess};
 use common::log::reason;
 use common::msg::MountKey;
 use common::proc::Pid;
+use common::service::{Grant, Legacy, Phase};
 use common::sys::process;
 use std::collections::BTreeSet;
 use std::env;
@@ -65,6 +69,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
 const VARIABLE: &str = "DFSD_RESTART";
 const CHECK_VARIABLE: &str = "DFSD_RESTART_CHECK";
@@ -94,6 +99,8 @@ pub struct InheritedMount {
     pub covered: Covered,
     pub dead_below: usize,
     pub options: MountOptions,
+    /// For a volume: the state of its service.
+    pub legacy: Legacy,
 }
 
 /// What is passed on of a `Session`.
@@ -141,6 +148,40 @@ fn encode_child(name: &str, child: &InheritedChild) -> String {
     format!("{name}={} channel={}", child.pid, child.channel.as_raw_fd())
 }
 
+/// The fields for the state of a service, each after a space.
+fn encode_legacy(legacy: Legacy) -> String {
+    let Grant {
+        fence,
+        until,
+        phase,
+    } = match legacy {
+        Legacy::Nothing => return String::new(),
+        Legacy::Unknown => return " service=unknown".into(),
+        Legacy::Grant(grant) => grant,
+    };
+    let phase = match phase {
+        Phase::Starting => "starting",
+        Phase::Running => "running",
+        Phase::Stopping => "stopping",
+    };
+    format!(" service={phase} fence={fence} until={}", until.as_millis())
+}
+
+fn decode_legacy(fields: &Fields) -> Result<Legacy, String> {
+    let phase = match fields.parse::<String>("service").as_deref() {
+        Err(_) => return Ok(Legacy::Nothing),
+        Ok("starting") => Phase::Starting,
+        Ok("running") => Phase::Running,
+        Ok("stopping") => Phase::Stopping,
+        Ok(_) => return Ok(Legacy::Unknown),
+    };
+    Ok(Legacy::Grant(Grant {
+        fence: fields.parse("fence")?,
+        until: Duration::from_millis(fields.parse("until")?),
+        phase,
+    }))
+}
+
 pub enum Status {
     Running(Passed, InheritedChild),
     Paused(Passed),
@@ -165,6 +206,7 @@ impl MountOptions {
         #[rustfmt::skip]
         let Mount {
             ref subtree, read_only, nosuid, nodev, noexec, noatime, strict, local_lock, snapshots,
+            ref service,
             id: _, point: _, timeout: _, grpid: _, dirty: _, maxage: _, async_close: _,
             async_append: _, ahead: _, auto: _, fence_mount: _, wait: _,
         } = *m;
@@ -179,6 +221,7 @@ impl MountOptions {
             ("local_lock", local_lock),
             ("snapshots_root", snapshots(SnapshotAccess::Root)),
             ("snapshots_public", snapshots(SnapshotAccess::Public)),
+            ("service", service.is_some()),
         ];
         let set = flags.into_iter().filter(|(_, is_set)| *is_set);
         MountOptions {
@@ -314,11 +357,12 @@ impl InheritedMount {
         };
         let flags: Vec<&str> = self.options.flags.iter().map(String::as_str).collect();
         format!(
-            "point={} status={status} covered={covered} dead_below={} subtree={} flags={}",
+            "point={} status={status} covered={covered} dead_below={} subtree={} flags={}{}",
             escape(&self.point),
             self.dead_below,
             escape(&self.options.subtree),
-            flags.join(",")
+            flags.join(","),
+            encode_legacy(self.legacy)
         )
     }
 
@@ -346,6 +390,7 @@ impl InheritedMount {
                 subtree: fields.bytes("subtree")?.into(),
                 flags: flags.split_terminator(',').map(String::from).collect(),
             },
+            legacy: decode_legacy(fields)?,
         })
     }
 }

@@ -23,6 +23,7 @@
 //! | `fused`              | starting a fused, its messages, and its successor          |
 //! | `standby`            | on OpenBSD, starting successors in advance                 |
 //! | `hooks`, `lookup`    | the hook and lookup processes                              |
+//! | `services`           | the service processes, and their volumes                   |
 //! | `reload`, `renew`    | SIGHUP and dfsctl reload; new options for a live mount     |
 //! | `restart`, `inherit` | dfsctl restart; what one parent passes to the next         |
 //! | `restart_check`      | asking the installed dfsd whether it could start           |
@@ -42,6 +43,7 @@ mod report;
 mod respawn;
 mod restart;
 mod restart_check;
+mod services;
 mod slot;
 mod standby;
 
@@ -49,11 +51,12 @@ pub use inherit::Inherited;
 
 use crate::child::{Child, dup};
 use crate::setup::{self, EMPTY};
-use crate::{config, discover, mount};
+use crate::{config, discover, mount, service};
 use common::conf::{Conf, Mount, MountId, Secret};
 use common::log::{self, reason};
 use common::msg::{MountKey, RaftdToParent};
 use common::proc;
+use common::service::{Legacy, ParentToService};
 use common::sys::daemon;
 use common::sys::poll::{PollFd, PollFlags};
 use common::sys::privilege::User;
@@ -95,6 +98,8 @@ pub struct Options {
 #[derive(PartialEq)]
 pub enum Stop {
     No,
+    /// Waiting, since this time, for the services to be handed over.
+    Services(Instant),
     /// Waiting, since this time, for the mounts to be detached and their fused processes to exit.
     Mounts(Instant),
     /// Waiting for raftd to exit; its channel is closed.
@@ -151,7 +156,10 @@ pub struct Parent {
     /// The reloads that are not complete, oldest first.
     reloads: Vec<reload::Reload>,
     hooks: Vec<hooks::HookSlot>,
+    services: Vec<services::ServiceSlot>,
     stop: Stop,
+    /// In a shutdown: when raftd is killed.
+    stopped_by: Instant,
     restart_check: Option<restart_check::RestartCheck>,
     /// Set during dfsctl restart, after the check.
     restart: Option<restart::Restart>,
@@ -198,7 +206,13 @@ impl Parent {
         setup::prepare_data_dir(&conf.data, user)
             .map_err(|e| format!("{}: {e}", conf.data.display()))?;
         // After dfsctl restart, one bad mount point must not end the other mounts.
-        for m in conf.mounts.iter().filter(|m| m.auto && inherited.is_none()) {
+        let is_needed = |m: &&Mount| m.auto || m.service.is_some();
+        for m in conf
+            .mounts
+            .iter()
+            .filter(is_needed)
+            .filter(|_| inherited.is_none())
+        {
             let checked = mount::create(&m.point).and_then(|()| mount::check(&m.point));
             checked.map_err(|e| format!("mount {}: {e}", m.point.display()))?;
         }
@@ -252,7 +266,9 @@ impl Parent {
             next_mount: conf.mounts.iter().map(|m| m.id.0 + 1).max().unwrap_or(0),
             reloads: Vec::new(),
             hooks: Vec::new(),
+            services: Vec::new(),
             stop: Stop::No,
+            stopped_by: Instant::now(),
             restart_check: None,
             restart: None,
             exec: Exec::Last,
@@ -264,7 +280,10 @@ impl Parent {
             options,
             conf,
         };
+        let old = inherited.iter().flat_map(|it| &it.mounts);
+        let legacies = BTreeMap::from_iter(old.map(|m| (m.point.clone(), m.legacy)));
         let replaced = inherited.map_or(Vec::new(), |inherited| parent.adopt(inherited));
+        parent.configure_services(|it| legacies.get(&it.point).copied().unwrap_or(Legacy::Nothing));
         match listener {
             Some(listener) => parent.send_startup(listener)?,
             None => parent.enter_settle_phase(Exec::Done),
@@ -273,6 +292,7 @@ impl Parent {
         parent.added = parent.mounts_to_start(&replaced);
         parent.start_added();
         parent.update_hooks();
+        parent.update_services();
         Ok(parent)
     }
 
@@ -282,7 +302,8 @@ impl Parent {
         let is_wanted = |m: &&Mount| {
             let is_idle = |slot: &Slot| slot.key().is_none() || slot.is_stopping();
             let slot = self.mounts.get(&m.id).filter(|slot| !slot.is_dismissed);
-            (m.auto || replaced.contains(&m.id)) && slot.is_some_and(is_idle)
+            let was_there = replaced.contains(&m.id) && m.service.is_none();
+            (m.auto || was_there) && slot.is_some_and(is_idle)
         };
         let wanted = self.conf.mounts.iter().filter(is_wanted);
         wanted.map(|m| m.id).collect()
@@ -332,6 +353,7 @@ impl Parent {
         let mut fds = vec![PollFd::new(signals.as_fd(), PollFlags::POLLIN)];
         fds.extend(self.raftd.poll_fd());
         fds.extend(fused.filter_map(Child::poll_fd));
+        fds.extend(self.service_fds());
         let time_left = |at: Instant| at.saturating_duration_since(Instant::now());
         log::poll(fds, self.deadline().map(time_left)).unwrap_or_else(|e| fatal!(e, "poll"));
     }
@@ -340,12 +362,14 @@ impl Parent {
     fn deadline(&self) -> Option<Instant> {
         let stop = match self.stop {
             Stop::No | Stop::Raftd => None,
+            Stop::Services(since) => Some(since + service::EXIT_LIMIT),
             Stop::Mounts(since) => Some(since + STOP_MOUNTS_LIMIT),
         };
         let others = [
             stop,
             self.raftd_deadline(),
             self.hooks_deadline(),
+            self.services_deadline(),
             self.reload_deadline(),
             self.renewal_deadline(),
             self.restart_check.as_ref().map(|check| check.until),
@@ -372,9 +396,16 @@ impl Parent {
         let now = Instant::now();
         self.advance_renewals(now);
         self.run_deferred();
+        // A lost volume must not be mounted again.
+        self.update_services();
         self.mount_timers(now);
         self.restart_check_timer(now);
         self.advance_restart();
+        if let Stop::Services(since) = self.stop
+            && (!self.awaits_services() || since + service::EXIT_LIMIT <= now)
+        {
+            self.stop_mounts();
+        }
         if let Stop::Mounts(since) = self.stop {
             let detached = self.mounts.values().all(Slot::is_detached);
             if detached || since + STOP_MOUNTS_LIMIT <= now {
@@ -384,7 +415,7 @@ impl Parent {
                 // Without mounts, raftd releases the files of this node as it stops.
                 self.report_mounts();
                 self.raftd.flush();
-                self.close_raftd(since + STOP_LIMIT);
+                self.close_raftd(self.stopped_by);
                 self.stop = Stop::Raftd;
             }
         }
@@ -393,6 +424,7 @@ impl Parent {
             self.start_standbys(false);
         }
         self.update_hooks();
+        self.update_services();
     }
 
     /// Collects all children that have exited.  Each handler ignores a pid that is not its own.
@@ -402,6 +434,7 @@ impl Parent {
                 self.raftd_exited(exit);
             }
             self.hook_exited(pid, exit);
+            self.service_exited(pid, exit);
             self.fused_exited(pid, Some(exit));
             self.helper_exited(pid, exit);
             self.standby_exited(pid, exit);
@@ -410,27 +443,39 @@ impl Parent {
         }
     }
 
-    /// Ends the mounts, waits for the hook processes, removes the control socket and exits.
+    /// Ends the mounts, waits for the hook and service processes, removes the control socket and
+    /// exits.
     fn exit(&mut self, code: i32) -> ! {
         // Close the FUSE devices and the channels, or programs would wait while the hooks finish.
         self.mounts.clear();
         self.standby_raftd = None;
         // The control socket keeps the next dfsd from starting during the last runs of the hooks.
+        self.close_services();
         self.finish_hooks();
         remove_socket(&self.conf);
         log_info!("terminating");
         log::exit(code)
     }
 
-    /// Begins a shutdown.  The mounts stop first, while raftd can still accept their writes.
+    /// Begins a shutdown.  The services are handed over first, while all mounts serve.
     fn stop(&mut self) {
         // If a restart is in its hand-over, `advance_restart` calls this again after that.
         if self.stop != Stop::No || !self.cancel_restart() {
             return;
         }
+        self.stop = Stop::Services(Instant::now());
+        self.stopped_by = Instant::now() + STOP_LIMIT;
+        self.added.clear();
+        self.dismiss_services(&ParentToService::Leave);
+        if !self.awaits_services() {
+            self.stop_mounts();
+        }
+    }
+
+    /// Stops the hooks and the mounts, while raftd can still accept their writes.
+    fn stop_mounts(&mut self) {
         self.stop = Stop::Mounts(Instant::now());
         self.close_hooks();
-        self.added.clear();
         for id in self.mount_ids(|_| true) {
             self.mount_stop(id, AfterStop::StayDetached);
         }

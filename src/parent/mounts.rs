@@ -122,6 +122,9 @@ impl Parent {
     /// is refused if the caller asks for a restriction, such as `ro`, that dfsd.conf does not have.
     pub fn ctl_mount(&mut self, client: u32, attach: CtlAttach) {
         let id = attach.mount;
+        if self.is_volume(id) {
+            return self.answer(client, CtlResult::Volume);
+        }
         if let Some(unmet) = self.conf.mount(id).and_then(|m| attach.unmet(m)) {
             return self.answer(client, CtlResult::NotRestricted(unmet));
         }
@@ -147,6 +150,9 @@ impl Parent {
     pub fn ctl_umount(&mut self, client: u32, id: MountId) {
         if self.conf.mount(id).is_none() {
             return self.answer(client, CtlResult::NoSuchMount);
+        }
+        if self.is_volume(id) {
+            return self.answer(client, CtlResult::Volume);
         }
         // Also if it is detached already, so that reloads stop trying a mount that fails.
         if let Some(slot) = self.mounts.get_mut(&id) {
@@ -203,6 +209,32 @@ impl Parent {
             State::Lost { .. } => self.finish_stop(id, after),
             State::Detached | State::Stopping(_) => self.forget_removed(id),
         }
+    }
+
+    /// Ends a mount at once: its waiting calls fail, and nothing is written back.
+    pub fn mount_abort(&mut self, id: MountId) {
+        let Some(slot) = self.mounts.get_mut(&id) else {
+            return;
+        };
+        slot.kill();
+        // No helper unmounts it, because that could hang OpenBSD without a fused.
+        slot.state = match std::mem::replace(&mut slot.state, State::Detached) {
+            State::Running(run) => State::Stopping(Stopping {
+                key: run.key,
+                fused: Some(run.fused),
+                unmount: None,
+                kill_at: Instant::now() + UNMOUNT_LIMIT,
+                abort_first: false,
+                after: AfterStop::StayDetached,
+            }),
+            other => other,
+        };
+        self.mount_stop(id, AfterStop::StayDetached);
+    }
+
+    /// Whether the mount is the volume of a service, which only its process mounts and unmounts.
+    fn is_volume(&self, id: MountId) -> bool {
+        self.conf.mount(id).is_some_and(|m| m.service.is_some())
     }
 
     /// Handles the exit of `pid` if it is an unmount helper.

@@ -19,10 +19,11 @@ use super::inherit::MountOptions;
 use super::preflight::{NEW_SOCKET, check_fused};
 use super::slot::{AfterStop, Slot};
 use super::{Exec, Parent, Stop};
-use crate::{config, setup};
+use crate::{config, mount, setup};
 use common::conf::{Conf, Mount, MountId, Peer};
 use common::ctl::CtlResult;
 use common::fs::NodeId;
+use common::service::Legacy;
 use common::{log_info, log_warnx};
 use std::time::{Duration, Instant};
 
@@ -66,6 +67,7 @@ impl Parent {
         }
         self.send_config();
         let mounts = self.reload_mounts(&old.mounts);
+        self.configure_services(|_| Legacy::Nothing);
         self.reloads.push(Reload {
             client,
             confirmed: false,
@@ -91,6 +93,11 @@ impl Parent {
         if let Some(cause) = obstacle(&self.conf, new) {
             return Err(cause);
         }
+        self.check_running_services(new)?;
+        // Otherwise the error would show only when the service moves here.
+        for (_, m) in new.volumes() {
+            mount::check(&m.point).map_err(|e| format!("mount {}: {e}", m.point.display()))?;
+        }
         // Like a restart, a reload gives up no fused if the next one could not start.
         let loses_fused = |was: &Mount| {
             let is_running = self.mounts.get(&was.id).and_then(Slot::fused).is_some();
@@ -113,7 +120,10 @@ impl Parent {
         let new = self.conf.mounts.clone();
         let mut started = Vec::new();
         for was in old {
-            let Some(is) = new.iter().find(|m| m.id == was.id) else {
+            // Only its service attaches a volume again.
+            let stays =
+                |m: &&Mount| m.service.is_none() || MountOptions::of(was) == MountOptions::of(m);
+            let Some(is) = new.iter().find(|m| m.id == was.id).filter(stays) else {
                 self.mount_stop(was.id, AfterStop::StayDetached);
                 continue;
             };
@@ -136,7 +146,12 @@ impl Parent {
             }
             match self.mounts.get_mut(&m.id) {
                 Some(slot) if slot.needs_retry() => slot.retry_now(),
-                _ if old.iter().any(|was| was.id == m.id) => continue,
+                _ if old
+                    .iter()
+                    .any(|was| was.id == m.id && was.service.is_none()) =>
+                {
+                    continue;
+                }
                 _ => (),
             }
             self.added.push(m.id);
@@ -275,7 +290,7 @@ fn changed_fixed_statement(old: &Conf, new: &Conf) -> Option<&'static str> {
     let Conf {
         cluster, node, listen, data, socket, lock_lease, peers, discover, skips_drive_flush,
         name: _, socket_group: _, log_limit: _, log_slow: _, reserve: _, scrub_rate: _,
-        scrub_hours: _, scrub_interval: _, mounts: _, hooks: _,
+        scrub_hours: _, scrub_interval: _, mounts: _, hooks: _, services: _,
     } = old;
     let sorted = |peers: &[Peer]| {
         let fixed = |&Peer { id, addr, descr: _ }| (id, addr);
@@ -299,11 +314,12 @@ fn changed_fixed_statement(old: &Conf, new: &Conf) -> Option<&'static str> {
 }
 
 /// Whether a mount's options have changed in a way that needs a new fused, which reads them only
-/// when it starts.  A change of `id` or `auto` does not count.
+/// when it starts.  A change of `id`, `auto` or a service's rule does not count.
 fn needs_new_fused(old: &Mount, new: &Mount) -> bool {
     *old != Mount {
         id: old.id,
         auto: old.auto,
+        service: old.service.clone(),
         ..new.clone()
     }
 }

@@ -92,6 +92,7 @@ impl Parent {
         self.dispatch_raftd();
         self.raftd.close();
         self.close_hooks();
+        self.disconnect_services();
         // Their clients are gone, and the next raftd reuses the numbers.
         self.deferred.clear();
         self.cancel_restart_check("raftd has exited");

@@ -36,6 +36,7 @@ use crate::{libexec, mount};
 use common::conf::MountId;
 use common::ctl::CtlResult;
 use common::log::{self, reason};
+use common::service::ParentToService;
 use common::sys::{process, signal, syslog};
 use common::{log_info, log_warnx};
 use std::convert::Infallible;
@@ -44,7 +45,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Longer than a hook may take to exit, or a fused to start.  Only a hung unmount reaches it.
+/// Longer than a hook or service process may take to exit, or a fused to start.  Only a hung unmount reaches it.
 const SETTLE_LIMIT: Duration = Duration::from_secs(20);
 /// How long a fused may take to finish its requests before it is killed.
 pub const HAND_OVER_LIMIT: Duration = Duration::from_secs(15);
@@ -130,6 +131,7 @@ impl Parent {
         self.answer(client, CtlResult::Ok);
         log_info!("restarting");
         self.close_hooks();
+        self.dismiss_services(&ParentToService::Suspend);
         self.enter_settle_phase(exec);
     }
 
@@ -169,7 +171,9 @@ impl Parent {
             // A deferred stop would be lost in exec(2).
             let is_unready =
                 self.exec == Exec::First && (!self.has_servers() || self.stop_by.is_some());
-            let is_busy = self.awaits_hooks() || self.mounts.values().any(is_busy);
+            let is_busy = self.awaits_hooks()
+                || self.has_service_processes()
+                || self.mounts.values().any(is_busy);
             if now < until && (is_unready || is_busy) {
                 return;
             }
@@ -281,6 +285,7 @@ impl Parent {
     fn collect_inherited(&mut self) -> Result<Inherited, String> {
         let mut mounts = Vec::new();
         for m in &self.conf.mounts {
+            let legacy = self.service_legacy(m.id);
             let Some(slot) = self.mounts.get_mut(&m.id) else {
                 continue;
             };
@@ -290,6 +295,7 @@ impl Parent {
                 covered: slot.covered,
                 dead_below: slot.dead_below,
                 options: MountOptions::of(m),
+                legacy,
             });
         }
         let file = std::path::absolute(&self.options.file);

@@ -20,6 +20,7 @@ use super::preflight::{INHERITS_CHILDREN, PASSED};
 use super::restart::installed_dfsd;
 use super::{Exec, Parent};
 use crate::child::{channel_pair, exec_error};
+use crate::config;
 use common::log::reason;
 use common::log_warnx;
 use common::proc::{self, Exit, Pid};
@@ -90,7 +91,14 @@ impl RestartCheck {
 impl Parent {
     /// Handles a restart request.  The client is answered when the check ends.
     pub fn ctl_restart(&mut self, client: u32) {
-        match self.spawn_check(client) {
+        // A file that this release cannot read may be right for the installed one.
+        let new = self
+            .has_service_processes()
+            .then(|| config::load(&self.options.file, &self.options.macros));
+        let kept = new
+            .and_then(Result::ok)
+            .map_or(Ok(()), |new| self.check_running_services(&new));
+        match kept.and_then(|()| self.spawn_check(client)) {
             Ok(check) => self.restart_check = Some(check),
             Err(cause) => self.refuse_restart(client, &cause),
         }

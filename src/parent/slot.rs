@@ -390,7 +390,8 @@ impl Slot {
 
     /// Whether to leave a dead mount at shutdown, because the covered directory is writable.
     pub fn stays_attached(&self, stop: &Stop) -> bool {
-        *stop != Stop::No && self.covered == Covered::Writable && mount::detaches_dead()
+        let is_late = matches!(stop, Stop::Mounts(_) | Stop::Raftd);
+        is_late && self.covered == Covered::Writable && mount::detaches_dead()
     }
 
     /// Cancels the back-off, after a reload.

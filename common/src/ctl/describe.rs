@@ -15,7 +15,7 @@
 //! The properties of each control request.  `CtlReq::describe` has no default arm, and neither do
 //! the matches that serve a `Report` or a `Loss`, so a forgotten case does not compile.
 
-use super::{CtlReq, audit::AuditReq, snapshot::Period};
+use super::{CtlReq, audit::AuditReq, service::ServiceCommand, snapshot::Period};
 use crate::{conf::Conf, fs::NodeId, getopt::shell_word, load::Query, snapshot::Schedule};
 use std::{net::SocketAddr, path::Path};
 
@@ -55,7 +55,8 @@ pub enum Flag {
 #[rustfmt::skip]
 pub enum Report<'a> {
     Cluster, Discovery, Health, Hooks, Load(Query), Locks, Log, Metrics, MinFree, Mounts, Names,
-    Peers, Quota(Option<&'a Path>), Recoveries, Requests, Snapshots, Summary, Sync, Tokens, Verify,
+    Peers, Quota(Option<&'a Path>), Recoveries, Requests, Services, Snapshots, Summary, Sync,
+    Tokens, Verify,
 }
 
 /// What a request can destroy, about which dfsctl -I asks first.
@@ -112,6 +113,7 @@ impl CtlReq {
             ShowQuota(path) => report(Report::Quota(path.as_deref()), &[Public, Cluster, Quorum]),
             ShowRecoveries => report(Report::Recoveries, &[Public, Names]),
             ShowRequests => report(Report::Requests, &[Public, Names]),
+            ShowServices => report(Report::Services, &[Public, Cluster, Names]),
             ShowSnapshots => report(Report::Snapshots, &[Public, Cluster]),
             ShowSummary => report(Report::Summary, &[Public, Names]),
             ShowSync => report(Report::Sync, &[Public, Names]),
@@ -129,6 +131,9 @@ impl CtlReq {
             CreateToken(None) => change("token", none(), None, &[Cluster]),
             CreateToken(Some(id)) =>
                 change("token", id.to_string(), Some(Loss::Member(*id)), &[Cluster, Voters]),
+            Drain { node, is_drained: true } => change("drain", node.to_string(), None, &[Cluster]),
+            Drain { node, is_drained: false } =>
+                change("undrain", node.to_string(), None, &[Cluster]),
             DropQuota(path) => change("quota -d", quote(path), Some(Loss::Quota(path)), &[Cluster]),
             DropSnapshot(name) => change("snapshot drop", shell_word(name), None, &[Cluster]),
             HoldSnapshot { name, is_held: true } =>
@@ -152,6 +157,12 @@ impl CtlReq {
             Replace(id) => change("replace", id.to_string(), Some(Loss::Data(*id)), &[Cluster]),
             Restart => change("restart", none(), None, &[Last, LogStart]),
             RevokeToken(_) => change("revoke", none(), None, &[Cluster, Secret]),
+            Service(name, ServiceCommand::Move(node)) =>
+                change("service move", format!("{} {node}", shell_word(name)), None, &[Cluster]),
+            Service(name, ServiceCommand::Start) =>
+                change("service start", shell_word(name), None, &[Cluster]),
+            Service(name, ServiceCommand::Stop) =>
+                change("service stop", shell_word(name), None, &[Cluster]),
             SetAddress { node, addr } => {
                 let arguments = format!("{node} {} {}", addr.ip(), addr.port());
                 change("address", arguments, Some(Loss::Address(*node, *addr)), &[Cluster])

@@ -77,6 +77,9 @@ pub enum ParentToRaftd {
     /// On Linux: a descriptor of this mount's FUSE device that can only send notifications.  Precedes
     /// its SocketIpc.  [fd]
     NotifierFd(MountId),
+    /// raftd's end of a channel to the process of the service with this volume.  Sent after
+    /// Startup.  [fd]
+    ServiceFd(MountId),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -162,9 +165,10 @@ message!(ParentToRaftd, 1, {
     ParentToRaftd::HookRemoved(..) => "IMSG_HOOK_REMOVED",
     ParentToRaftd::LostLookups(..) => "IMSG_LOST_LOOKUPS",
     ParentToRaftd::NotifierFd(..) => "IMSG_NOTIFIER_FD",
+    ParentToRaftd::ServiceFd(..) => "IMSG_SERVICE_FD",
 }, fd: ParentToRaftd::SocketIpc { .. } | ParentToRaftd::Listener | ParentToRaftd::ControlFd
    | ParentToRaftd::JournalFd | ParentToRaftd::SourceFd | ParentToRaftd::HookFd { .. }
-   | ParentToRaftd::NotifierFd(..));
+   | ParentToRaftd::NotifierFd(..) | ParentToRaftd::ServiceFd(..));
 
 message!(RaftdToParent, 2, {
     RaftdToParent::Ready => "IMSG_READY",

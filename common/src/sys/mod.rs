@@ -31,6 +31,7 @@
 //!
 //! intercept/ is not part of this library: it is the unsafe code of the simulator.
 
+pub mod address;
 pub mod bind;
 pub mod daemon;
 pub mod dir;

@@ -13,7 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! The entry points of the state machine, and the checks that decide whether an entry is executed
-//! at all: its session, its sequence number, delegations and lock fencing.
+//! at all: its session, its sequence number, delegations and fencing.
 
 use super::batch::Step;
 use super::data_queue::DataQueue;
@@ -23,9 +23,10 @@ use super::execution::{ExecOptions, Execution};
 use super::inode::{self, Inode};
 use super::inode_set::InodeSet;
 use super::namespace::directory;
-use super::op::{Class, Command, Op};
+use super::op::{Class, Command, Op, Origin};
+use super::session::SessionRecord;
 use super::superblock::{self, Superblock};
-use super::{absence, delegation, lock, minfree, revoked, session, trim};
+use super::{absence, delegation, lock, minfree, revoked, service, session, trim};
 use crate::meta::versioned::RawAccess;
 use crate::meta::{MetaResult, View, WriteView};
 use common::fs::{Cred, FsError, InodeNo, S_IFDIR, SessionId, Time};
@@ -105,8 +106,9 @@ pub fn speculate(
 }
 
 /// Executes a log entry exactly once, and stores its outcome for retransmissions.  It is refused if
-/// it is out of sequence, touches inodes delegated to another session, or writes under a lost lock.
-/// `acknowledged_under` is the `delegation` of `apply_acknowledged`, which must still be valid.
+/// it is out of sequence, touches inodes delegated to another session, or writes under a lost lock or
+/// to a lost volume.  `acknowledged_under` is the `delegation` of `apply_acknowledged`, which must
+/// still be valid.
 fn execute_once(
     tx: &mut WriteView<'_>,
     index: u64,
@@ -121,6 +123,11 @@ fn execute_once(
         Ok(session) => session,
         Err(verdict) => return Ok((verdict, Effects::default())),
     };
+    if let Some(number) = origin.service()
+        && !service::is_held_by(tx, number, session.node)?
+    {
+        return refuse(tx, origin, session);
+    }
     let (mut others, revoked) = if cmd.op.is_mutation() {
         (delegation::all(tx)?, revoked::all(tx)?)
     } else {
@@ -161,9 +168,7 @@ fn execute_once(
     if session.fenced {
         session::reinstate(tx, origin.session)?;
         if lock::is_fenced(tx, origin.session, &cmd.op)? {
-            let outcome = Err(FsError::Io);
-            session::record(tx, origin, session, &outcome)?;
-            return Ok((Verdict::Done(outcome), Effects::default()));
+            return refuse(tx, origin, session);
         }
         session.fenced = lock::has_lost(tx, origin.session)?;
     }
@@ -194,6 +199,17 @@ fn execute_once(
     session.fenced &= cmd.op != Op::ResetLocks;
     session::record(tx, origin, session, &outcome)?;
     Ok((Verdict::Done(outcome), effects))
+}
+
+/// Fails a proposal that fencing forbids.
+fn refuse(
+    tx: &mut WriteView<'_>,
+    origin: &Origin,
+    session: SessionRecord,
+) -> MetaResult<(Verdict, Effects)> {
+    let outcome = Err(FsError::Io);
+    session::record(tx, origin, session, &outcome)?;
+    Ok((Verdict::Done(outcome), Effects::default()))
 }
 
 /// Removes from `others` the delegations that include an inode of `op`, and returns them.

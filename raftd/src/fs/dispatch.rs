@@ -231,6 +231,8 @@ impl Execution<'_, '_> {
             Op::AnnounceDrops(ids) => done(self.announce_drops(ids)),
             Op::DropEarly(ids) => done(self.drop_early(ids)),
             Op::DismissDrops => done(self.dismiss_drops()),
+            Op::Service(name, op) => done(self.change_service(name, op, session)),
+            Op::Drain { node, is_drained } => done(self.drain(*node, *is_drained)),
             Op::Trim => done(self.trim()),
             Op::EvictSession { session: dead } => done(self.evict(*dead)),
             Op::ReapOrphans { max } => done(self.reap(*max)),

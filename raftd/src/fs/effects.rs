@@ -16,6 +16,7 @@
 
 use super::inode_set::InodeSet;
 use super::op::Identity;
+use super::service::ServiceTable;
 use common::ctl::MemberRole;
 use common::fs::{Attr, FsError, InodeNo, NodeId, SessionId, Time};
 use common::lock::LockKind;
@@ -263,6 +264,8 @@ pub enum Change {
         name: String,
         is_dropped: bool,
     },
+    /// A service or a drain has changed, with this result.
+    Services(ServiceTable),
 }
 
 /// Everything that an applied entry requires outside the metadata.

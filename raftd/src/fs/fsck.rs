@@ -43,7 +43,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// Tags of the records that are kept (see `meta::schema`).  All others are deleted.
-const DURABLE_TAGS: &[u8] = b"!siYdcexqazjpbRSBUQTGDWIFMZ";
+const DURABLE_TAGS: &[u8] = b"!siYdcexqazjpbRSBUQTGDWIFMZ%&";
 /// Records that are read at a time, and bytes of changes that are kept in memory.
 const BATCH: usize = 1000;
 const OVERLAY_MAX: usize = 16 << 20;

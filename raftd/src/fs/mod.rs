@@ -42,6 +42,7 @@
 //! | space accounting | `superblock`, `capacity`, `file_limit`, `minfree`, `quota`, `overwrite`, `recount` |
 //! | snapshots | `snapshot` |
 //! | sessions and locks | `session`, `absence`, `lock`, `lock_limit` |
+//! | services | `service` |
 //! | delegations | `delegation`, `revoked`, `inode_set`, `footprint` |
 //! | cluster membership | `member`, `node_name`, `token`, `rekey`, `replace`, `identity` |
 //! | offline repair | `fsck` |
@@ -88,6 +89,7 @@ pub mod rekey;
 mod rename;
 pub mod replace;
 pub mod revoked;
+pub mod service;
 pub mod session;
 mod setattr;
 pub mod snapshot;

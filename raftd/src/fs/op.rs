@@ -22,6 +22,7 @@ pub use describe::Class;
 
 use super::inode_set::InodeSet;
 use super::payload::Payload;
+use super::service::{ServiceNo, ServiceOp};
 use common::ctl::MemberRole;
 use common::fs::{Cred, Fallocate, InodeNo, KillPriv, NodeId, SessionId, SetAttr, Time, TreeNo};
 use common::lock::{LockKind, LockRange};
@@ -53,7 +54,7 @@ pub struct Origin {
     /// The proposal's number in its session: from 1, without gaps.
     pub seq: u64,
     /// The session has received all replies up to and including this number.  Equal to `seq` if the
-    /// operation was acknowledged speculatively and needs no reply.  May include `UNPRIVILEGED`.
+    /// operation was acknowledged speculatively and needs no reply.  Its top bits are flags.
     pub acked: u64,
 }
 
@@ -63,15 +64,27 @@ impl Origin {
     /// Since version 18, a flag in `acked` that the leader removes: no later proposal depends on this
     /// one, so the leader may log `Op::Postponed` in its place.
     pub const POSTPONABLE: u64 = 1 << 62;
+    /// Since version 20, eight bits of `acked` from this one on: the service whose volume has made
+    /// the proposal, or 0.
+    const SERVICE_SHIFT: u32 = 54;
+
+    /// The bits of `acked` that mark a proposal of the volume of `service`.
+    pub fn service_flags(service: ServiceNo) -> u64 {
+        u64::from(service.get()) << Origin::SERVICE_SHIFT
+    }
+
+    pub fn service(&self) -> Option<ServiceNo> {
+        ServiceNo::new((self.acked >> Origin::SERVICE_SHIFT) as u8)
+    }
 
     pub fn is_unprivileged(&self) -> bool {
         self.acked & Origin::UNPRIVILEGED != 0
     }
 
     /// The sequence number up to which the session has received its replies: `acked` without the
-    /// `UNPRIVILEGED` flag.
+    /// `UNPRIVILEGED` flag and the service.
     pub fn acked_seq(&self) -> u64 {
-        self.acked & !Origin::UNPRIVILEGED
+        self.acked & !(Origin::UNPRIVILEGED | Origin::service_flags(ServiceNo::MAX))
     }
 }
 
@@ -487,6 +500,14 @@ pub enum Op {
     /// `ResetLocks` for one file.
     ResetFileLocks {
         ino: InodeNo,
+    },
+    // The variants from here on need cluster version 20.
+    /// Changes the record of the service with this name; see `service`.
+    Service(String, ServiceOp),
+    /// Keeps all services off a node, or allows them there again.
+    Drain {
+        node: NodeId,
+        is_drained: bool,
     },
 }
 

@@ -151,6 +151,13 @@ pub const LOCK_COUNT: &[u8] = b"n";
 /// `uid:8`: the number of locks of a user other than root.
 pub const USER_LOCK_COUNT: u8 = b'L';
 
+// Services.
+
+/// `number:8`: a `ServiceRecord`.
+pub const SERVICE: u8 = b'%';
+/// A list of the drained nodes, if there are any.
+pub const DRAINED: &[u8] = b"&";
+
 // Cluster membership.
 
 /// `node:8`: a `Member`.

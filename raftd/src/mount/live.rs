@@ -19,11 +19,17 @@
 //! that the mount is gone.
 
 use super::{Client, Mounts};
+use crate::env::clock::sleep;
 use crate::env::task::spawn;
+use common::conf::MountId;
 use common::msg::MountKey;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
+
+/// How often `await_finished` checks whether the parent has reported the end of a mount.
+const POLL: Duration = Duration::from_millis(5);
 
 /// Each live mount with its latest client.
 pub(super) type LiveMounts = HashMap<MountKey, Option<Arc<Client>>>;
@@ -40,14 +46,16 @@ impl Mounts {
                 None
             });
         }
-        drop(live);
+        // `await_finished` must find each connection in one of the two lists.
+        let clients = gone.iter().filter_map(|(_, client)| client.as_ref());
+        let mut ending = self.ending.lock();
+        ending.retain(|finished| !*finished.borrow());
+        ending.extend(clients.map(|client| client.finished.subscribe()));
+        drop((ending, live));
         self.proposer.journal().retain_unreported(keys);
         for (key, client) in gone {
             let locks = self.locks.clone();
             let finished = client.map(|client| client.finished.subscribe());
-            let mut ending = self.ending.lock();
-            ending.retain(|finished| !*finished.borrow());
-            ending.extend(finished.clone());
             spawn(async move {
                 // Release the locks only after everything that was written under them.
                 wait_finished(finished).await;
@@ -84,6 +92,17 @@ impl Mounts {
     /// done.
     pub(super) fn ending_connections(&self) -> Vec<watch::Receiver<bool>> {
         self.ending.lock().clone()
+    }
+
+    /// Waits until the mount `id` is gone, and every mount that is gone has proposed its last
+    /// mutation.
+    pub async fn await_finished(&self, id: MountId) {
+        while self.latest_clients().iter().any(|it| it.conf.id == id) {
+            sleep(POLL).await;
+        }
+        for finished in self.ending_connections() {
+            wait_finished(Some(finished)).await;
+        }
     }
 
     /// Whether every live mount is connected and has told raftd which files it has open.  Until

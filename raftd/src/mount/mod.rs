@@ -27,6 +27,7 @@
 //! | `channel`, `client` | the sockets to one fused; dispatch, replies, inode numbers |
 //! | `session`, `live`, `resume` | what survives a restart of raftd or fused |
 //! | `subtree` | the directory that a mount shows |
+//! | `volume` | the mount of a service |
 //! | `dfsctl` | dfsctl as a client without a kernel; transactions |
 //! | `request`, `prospect` | routes each request, once this node may serve it; whether it waits for that |
 //! | `read`, `read_lease` | read-only requests; the lease that spares fused some of them |
@@ -95,6 +96,7 @@ mod siblings;
 mod slow_log;
 pub mod snapshot;
 pub mod subtree;
+mod volume;
 mod waiting;
 mod write;
 mod writeback;
@@ -104,6 +106,7 @@ use self::mapping_conflicts::MappingConflicts;
 use self::prospect::Prospect;
 use crate::env::clock::Instant;
 use crate::env::task::spawn;
+use crate::fs::service::ServiceNo;
 use crate::meta::View;
 use crate::peer::wire::Progress;
 use crate::raft::pacing::poll::ANSWER_WITHIN;
@@ -140,7 +143,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
 use waiting::Unanswered;
 use write::Mutation;
@@ -231,6 +234,8 @@ pub struct Client {
     /// Keeps a lock request behind an unlock that waits for the backlog.
     lock_order: tokio::sync::Mutex<()>,
     pub conf: Mount,
+    /// For the volume of a service: its number, from the first mutation on.
+    service: OnceLock<ServiceNo>,
     /// For a dfsctl: counts it against their limit.
     slot: Option<OwnedSemaphorePermit>,
     control: Arc<Channel>,
@@ -454,6 +459,7 @@ impl Mounts {
             id: client_id,
             lock_order: tokio::sync::Mutex::default(),
             conf,
+            service: OnceLock::new(),
             slot,
             control,
             bulk,

@@ -19,7 +19,7 @@
 //! follows the path again.  So if two nodes show different directories for one path, at least one
 //! of them differs from the path, and raises an alarm.
 
-use super::{Client, FsResult, Mounts};
+use super::{Client, FsResult, Mounts, volume};
 use crate::env::clock::{Instant, sleep};
 use crate::fs::{OpError, OpResult, dirent, inode, path};
 use crate::meta::View;
@@ -46,8 +46,11 @@ fn is_subtree(conf: &Mount) -> bool {
     conf.snapshots.is_none() && conf.subtree != Path::new("/")
 }
 
-/// The directory at the configured path.
+/// The directory at the configured path or, for a volume, that of its service.
 fn configured_directory(v: &View<'_>, conf: &Mount) -> OpResult<MountRoot> {
+    if let Some(rule) = &conf.service {
+        return volume::directory(v, &rule.name, &conf.subtree);
+    }
     let ino = dirent::walk(v, InodeNo::ROOT, conf.subtree.as_os_str().as_bytes())?;
     Ok(MountRoot::of(&inode::getattr(v, ino)?).ok_or(FsError::NotDir)?)
 }
@@ -124,6 +127,8 @@ impl Mounts {
     pub fn subtree_alarms(&self) -> Vec<(String, String)> {
         let mut clients = self.kernel_clients();
         clients.retain(|client| is_subtree(&client.conf) && *self.recovered.borrow());
+        // A service has its own problems.
+        clients.retain(|client| client.conf.service.is_none());
         clients.iter().filter_map(|c| c.subtree_alarm()).collect()
     }
 }

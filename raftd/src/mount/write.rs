@@ -88,6 +88,9 @@ impl Client {
         if !self.waits_for_quorum() {
             return self.reply(id, 0, Err(FsError::NoQuorum));
         }
+        if let Err(e) = self.identify_service() {
+            return self.reply(id, 0, Err(e));
+        }
         let opens = op.describe().pins && op.edit().created().is_some();
         let sync = matches!(op, FsOp::Write { sync: true, .. });
         let early = matches!(op, FsOp::Setattr { early: true, .. });
@@ -384,6 +387,7 @@ impl Client {
             awaited: true,
             is_unprivileged: request.is_unprivileged,
             is_postponable: false,
+            service: self.service.get().copied(),
         }
     }
 

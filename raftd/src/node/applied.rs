@@ -15,6 +15,7 @@
 //! Hands each applied entry to the services.
 
 use super::hooks::Hooks;
+use super::services::Services;
 use crate::env::task::block_in_place;
 use crate::fs::op::ReplaceStep;
 use crate::fs::{self, Change, Member, member};
@@ -41,6 +42,7 @@ pub(super) fn apply_callback(
     leases: Arc<Leases>,
     liveness: Arc<Liveness>,
     hooks: Arc<Hooks>,
+    services: Arc<Services>,
     replayed_upto: u64,
     applied: watch::Sender<u64>,
 ) -> Sink {
@@ -61,6 +63,7 @@ pub(super) fn apply_callback(
                     save_replaced_keys(peers);
                 }
                 Change::ClusterVersion(version) => record_cluster_version(peers, *version),
+                Change::Services(table) => services.applied(table),
                 _ => {}
             }
         }

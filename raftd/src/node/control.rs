@@ -222,6 +222,7 @@ impl Control {
             Report::Log => vec![CtlRep::Log(local.show_log())],
             Report::Locks => records(local.show_locks(uid == 0).await, CtlRep::Lock),
             Report::Hooks => records(local.show_hooks(), CtlRep::Hook),
+            Report::Services => local.show_services().await,
             Report::Snapshots => local.show_snapshots().await.map_err(CtlResult::Refused)?,
             Report::Sync => records(local.show_resyncs().await, CtlRep::Sync),
             Report::Discovery => records(self.discovery.query().await, CtlRep::Source),
@@ -339,6 +340,10 @@ impl Control {
             HoldSnapshot { name, is_held } => {
                 return action_reply(local.hold_snapshot(&name, is_held).await);
             }
+            Service(name, command) => {
+                return action_reply(local.command_service(name, command).await);
+            }
+            Drain { node, is_drained } => return action_reply(local.drain(node, is_drained).await),
             Reload => {
                 *local.reload_warning.lock() = None;
                 let reply = parent.ask(|client| CtlReload { client }).await;
@@ -355,7 +360,7 @@ impl Control {
             ShowCluster | ShowDiscovery | ShowHealth | ShowHooks | ShowLoad(_) | ShowLocks
             | ShowLog | ShowMetrics | ShowMinFree | ShowMounts | ShowNames | ShowPeers
             | ShowQuota(_) | ShowRecoveries | ShowRequests | ShowSnapshots | ShowSummary
-            | ShowSync | ShowTokens | AttachFiles | Audit(_) | Lock(_) | Restart
+            | ShowServices | ShowSync | ShowTokens | AttachFiles | Audit(_) | Lock(_) | Restart
             | RestartResult | Verify => CtlResult::Failed,
             Init { .. } | Join { .. } | Margin(_) | Recover(_) => CtlResult::Failed,
         };
@@ -431,6 +436,7 @@ impl Control {
     /// Serves dfsctl restart.  The client learns from the end of the connection that raftd is gone.
     async fn forward_restart(&self, mut client: CtlClient) -> Served {
         let entry = self.begin(&client, &CtlReq::Restart);
+        self.local.services.begin_restart().await;
         let reply = self.parent.ask(|client| CtlRestart { client }).await;
         entry.finish_with(&reply);
         let is_accepted = matches!(reply, CtlRep::Result(CtlResult::Ok));
@@ -438,6 +444,8 @@ impl Control {
         // Only now, so that this reply precedes the refusal of a second request.
         if is_accepted {
             self.parent.note_restart();
+        } else {
+            self.local.services.cancel_restart();
         }
         sent?;
         client.next().await.map(drop)

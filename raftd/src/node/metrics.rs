@@ -78,6 +78,7 @@ impl Node {
         self.node_metrics(&mut out);
         self.repair_metrics(&mut out);
         self.hook_metrics(&mut out);
+        self.service_metrics(&mut out);
         latency_metrics(&mut out);
         for (mount, stats) in mounts.iter().zip(stats) {
             mount_metrics(&mut out, mount, stats);

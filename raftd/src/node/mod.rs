@@ -40,6 +40,7 @@
 //! | `overview` | the release and the last scrub of all members |
 //! | `top` | the load of all members |
 //! | `hooks` | decides when the hooks of dfsd.conf run |
+//! | `services` | decides which node runs each service of dfsd.conf |
 //! | `parent` | the channel to the parent process |
 
 mod age;
@@ -68,6 +69,7 @@ mod prometheus;
 mod prospect;
 mod report;
 mod rpc;
+mod services;
 mod snapshot;
 mod start;
 mod status;
@@ -90,6 +92,7 @@ use crate::space::schedule::ScheduleStatus;
 use crate::store::fs_error;
 use crate::util::Mutex;
 use common::conf::{Conf, MountId};
+use common::ctl::health::CtlProblem;
 use common::fs::{FsError, InodeNo};
 use common::msg::MountKey;
 use common::node_name::NodeNames;
@@ -127,6 +130,8 @@ pub struct Node {
     schedules: Arc<Mutex<ScheduleStatus>>,
     last_scrub: LastScrub,
     hooks: Arc<hooks::Hooks>,
+    services: Arc<services::Services>,
+    service_search: report::SharedJob<Vec<CtlProblem>>,
 }
 
 impl Node {

@@ -277,6 +277,7 @@ impl Parent {
                 timeout,
                 pid,
             } => node.start_hook(rule.clone(), timeout, pid, take_fd(&mut imsg)),
+            ParentToRaftd::ServiceFd(mount) => node.start_service(mount, take_fd(&mut imsg)),
             ParentToRaftd::LiveMounts(keys) => node.mounts.set_live(&keys),
             ParentToRaftd::HookRemoved(name) => node.hooks.remove(&name),
             ParentToRaftd::LogVerbose(verbose) => log_setverbose(verbose),

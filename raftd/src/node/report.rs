@@ -202,11 +202,14 @@ impl Node {
     }
 
     /// One record for each scope of file locks, local or cluster-wide, that a mount of this node
-    /// uses.  dfsctl status warns if they are mixed.  Snapshot mounts are left out: their locks
-    /// protect nothing.
+    /// uses.  dfsctl status warns if they are mixed.  Snapshot mounts are left out, since their locks
+    /// protect nothing, and so are the volumes of services, which only one node has.
     fn lock_scopes(&self) -> impl Iterator<Item = CtlProblem> {
         let conf = self.conf();
-        let live = conf.mounts.iter().filter(|mount| mount.snapshots.is_none());
+        let live = conf
+            .mounts
+            .iter()
+            .filter(|m| m.snapshots.is_none() && m.service.is_none());
         let kinds = live.map(|mount| {
             if mount.local_lock || !SENDS_LOCKS {
                 LOCAL_LOCKS

@@ -64,6 +64,7 @@ fn must_refuse(store: &Store, msg: &PeerMsg) -> bool {
     match msg {
         PeerMsg::Ping | PeerMsg::RollbackCheck | PeerMsg::Report { .. } => false,
         PeerMsg::TimedPing | PeerMsg::Overview | PeerMsg::AwaitApplied(_) => false,
+        PeerMsg::RenewService { .. } | PeerMsg::QueryService(_) => false,
         _ if store.rejoin_id().is_some() => true,
         PeerMsg::Verify(_) | PeerMsg::Fetch(_) => store.is_resyncing() || store.is_witness(),
         // During a resync the node votes and takes heartbeats, but entries only if its source lags.
@@ -136,6 +137,9 @@ async fn route(
             lease.map_or(PeerMsg::Refused, PeerMsg::Lease)
         }
         PeerMsg::Members => PeerMsg::MembersRep(membership::current_members(&node.consensus)),
+        PeerMsg::RenewService { .. } | PeerMsg::QueryService(_) => {
+            node.services.ledger.answer(&msg)
+        }
         PeerMsg::Overview => node.own_overview(),
         PeerMsg::MappingConflicts => {
             PeerMsg::MappingConflictsRep(node.mounts.mapping_conflicts.list())
@@ -201,6 +205,8 @@ async fn route(
         | PeerMsg::MarginRep(_)
         | PeerMsg::MappingConflictsRep(_)
         | PeerMsg::Progress(_)
+        | PeerMsg::ServiceRenewed
+        | PeerMsg::ServiceEnded(_)
         | PeerMsg::OverviewRep { .. }
         | PeerMsg::EarlyCommit { .. }
         | PeerMsg::VerifyRep(_)
@@ -319,6 +325,7 @@ mod tests {
             peers: vec![peer(1, addr.port()), peer(2, 1), peer(3, 1)],
             mounts: Vec::new(),
             hooks: Vec::new(),
+            services: Vec::new(),
         }
     }
 

@@ -18,6 +18,7 @@ use super::Node;
 use super::applied::{apply_callback, restore_members};
 use super::hooks::Hooks;
 use super::parent::Parent;
+use super::services::Services;
 use crate::cluster::{health, introduce, own_address, reconcile, recover, skew, version};
 use crate::env::clock::{Instant, sleep, timeout};
 use crate::env::net::TcpListener;
@@ -88,11 +89,13 @@ impl Node {
         leases.raise_acked_index(committed);
         let (applied_tx, applied) = watch::channel(checkpointed);
         let hooks = Arc::new(Hooks::default());
+        let services = Arc::new(Services::new(&store));
         let sink = apply_callback(
             subscriber.clone(),
             leases.clone(),
             liveness.clone(),
             hooks.clone(),
+            services.clone(),
             committed,
             applied_tx,
         );
@@ -209,6 +212,8 @@ impl Node {
             last_scrub,
             reload_warning: Default::default(),
             hooks,
+            services,
+            service_search: Default::default(),
         });
         node.consensus.peers.set_unhealthy(is_resyncing);
         node.start_tasks(is_resyncing);
@@ -236,6 +241,7 @@ impl Node {
         if !is_resyncing {
             spawn(version::raise_to_lowest(consensus()));
             spawn(self.clone().publish_name());
+            self.watch_services();
             spawn(blocks::run(consensus()));
             spawn(scrub::scrub(
                 consensus().store,

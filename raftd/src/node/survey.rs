@@ -65,16 +65,18 @@ impl Node {
     /// The records of dfsctl health: each member, then all problems, the most severe first, then
     /// the figures of the snapshots.
     pub async fn show_health(self: &Arc<Self>, is_root: bool) -> Vec<CtlRep> {
-        let ((members, own), directories, locks, mappings) = tokio::join!(
+        let ((members, own), directories, locks, mappings, services) = tokio::join!(
             self.survey(true),
             self.directory_problems(is_root),
             self.lock_problems(is_root),
-            self.mapping_problems(is_root)
+            self.mapping_problems(is_root),
+            self.service_problems()
         );
         let mut problems = own.file_system;
         problems.extend(directories);
         problems.extend(locks);
         problems.extend(mappings);
+        problems.extend(services);
         let metrics = self.consensus.metrics();
         if let Some(leader) = members
             .iter()
@@ -334,7 +336,7 @@ fn ids(members: &[Member], filter: impl Fn(&Member) -> bool) -> BTreeSet<NodeId>
     selected.map(|member| member.id).collect()
 }
 
-fn list(nodes: &BTreeSet<NodeId>) -> String {
+pub(super) fn list(nodes: &BTreeSet<NodeId>) -> String {
     let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
     nodes.join(", ")
 }

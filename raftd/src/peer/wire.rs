@@ -26,6 +26,7 @@ use crate::fs::cache_scope::CacheScope;
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Command, Identity, Op, Origin};
 use crate::fs::payload::Payload;
+use crate::fs::service::ServiceNo;
 use crate::meta::digest::{Digest, DigestSum};
 use crate::store::datadir::certificate::Certificate;
 use crate::util::invalid;
@@ -246,6 +247,24 @@ pub enum PeerMsg {
     /// Since version 20: asks for Progress once this entry is applied (raft/pacing/poll.rs).
     AwaitApplied(u64),
     Progress(Progress),
+    /// Since version 20: renews the lease on a service with a voter (node/services/lease.rs).
+    RenewService {
+        lease: ServiceLease,
+        /// It increases with each renewal of a grant.
+        serial: u64,
+    },
+    ServiceRenewed,
+    /// Since version 20: asks a voter how long ago a lease has ended, if it has.
+    QueryService(ServiceLease),
+    ServiceEnded(Option<Duration>),
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct ServiceLease {
+    pub service: ServiceNo,
+    /// The fencing number of the grant.
+    pub fence: u64,
+    pub length: Duration,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -52,6 +52,7 @@ use crate::env::clock::{Instant, timeout_at};
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Op, Origin};
 use crate::fs::payload::Payload;
+use crate::fs::service::ServiceNo;
 use crate::fs::{Change, Outcome};
 use crate::metrics::COMMIT;
 use crate::store::state_machine::Applied;
@@ -102,6 +103,8 @@ pub struct ProposeOptions {
     pub is_unprivileged: bool,
     /// It may fail with `WouldBlock` instead of holding up later operations at the leader.
     pub is_postponable: bool,
+    /// It comes from the volume of this service, and fails unless this node holds that.
+    pub service: Option<ServiceNo>,
 }
 
 impl ProposeOptions {
@@ -114,6 +117,7 @@ impl ProposeOptions {
             awaited: true,
             is_unprivileged: false,
             is_postponable: false,
+            service: None,
         }
     }
 
@@ -343,6 +347,7 @@ impl Proposer {
             client: options.client,
             is_unprivileged: options.is_unprivileged,
             is_postponable: options.is_postponable,
+            service: options.service,
             speculative,
             slot,
             is_filler: false,

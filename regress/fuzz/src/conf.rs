@@ -40,6 +40,7 @@ mod config {
     mod lex;
     pub mod parser;
     pub mod print;
+    mod service;
     mod value;
 
     pub mod file {

@@ -15,7 +15,8 @@
 //! Turns the arguments of a command into its control request.
 
 use crate::files::report::{Failure, Outcome};
-use common::conf::DEFAULTS;
+use common::conf::{DEFAULTS, is_cluster_name};
+use common::ctl::service::ServiceCommand;
 use common::ctl::snapshot::Period;
 use common::ctl::{CtlPath, CtlReq, MemberRole};
 use common::fs::NodeId;
@@ -84,6 +85,31 @@ pub fn optional_node(words: &[OsString]) -> Outcome<Option<NodeId>> {
 /// Builds the request of dfsctl promote (`votes` is true) or demote.
 pub fn set_voter(words: &[OsString], votes: bool) -> Outcome<CtlReq> {
     node(words).map(|node| CtlReq::SetVoter { node, votes })
+}
+
+/// Builds the request of dfsctl drain (`is_drained` is true) or undrain.
+pub fn drain(words: &[OsString], is_drained: bool) -> Outcome<CtlReq> {
+    node(words).map(|node| CtlReq::Drain { node, is_drained })
+}
+
+/// Parses `words` as exactly one name of a service, which is to get `command`.
+pub fn service(words: &[OsString], command: ServiceCommand) -> Outcome<CtlReq> {
+    match words {
+        [] => Err(missing("name of the service")),
+        [word] => match word.to_str().filter(|name| is_cluster_name(name)) {
+            Some(name) => Ok(CtlReq::Service(name.into(), command)),
+            None => Err(bad(word, "not the name of a service")),
+        },
+        [_, word, ..] => Err(superfluous(word)),
+    }
+}
+
+/// Parses the arguments of dfsctl service move: `name node`.
+pub fn move_service(words: &[OsString]) -> Outcome<CtlReq> {
+    let (name, rest) = words
+        .split_at_checked(1)
+        .ok_or_else(|| missing("name of the service"))?;
+    service(name, ServiceCommand::Move(node(rest)?))
 }
 
 /// Parses the arguments of dfsctl address: `node address [port]`.

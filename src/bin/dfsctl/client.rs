@@ -19,6 +19,7 @@ use common::ctl::health::{CtlNode, CtlProblem};
 use common::ctl::hook::CtlHook;
 use common::ctl::margin::Margin;
 use common::ctl::member::CtlToken;
+use common::ctl::service::CtlService;
 use common::ctl::snapshot::{CtlSchedule, CtlSnapshot, CtlSnapshotTotals};
 use common::ctl::{
     CTL_FRAME_MAX, CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery,
@@ -77,6 +78,7 @@ pub struct Records {
     pub nodes: Vec<CtlNode>,
     pub problems: Vec<CtlProblem>,
     pub hooks: Vec<CtlHook>,
+    pub services: Vec<CtlService>,
     pub snapshots: Vec<CtlSnapshot>,
     pub schedules: Vec<CtlSchedule>,
     pub snapshot_totals: Option<CtlSnapshotTotals>,
@@ -175,6 +177,7 @@ impl Records {
             CtlRep::Node(node) => self.nodes.push(node),
             CtlRep::Problem(problem) => self.problems.push(problem),
             CtlRep::Hook(hook) => self.hooks.push(hook),
+            CtlRep::Service(service) => self.services.push(service),
             CtlRep::Snapshot(snapshot) => self.snapshots.push(snapshot),
             CtlRep::Schedule(schedule) => self.schedules.push(schedule),
             CtlRep::SnapshotTotals(totals) => self.snapshot_totals = Some(totals),

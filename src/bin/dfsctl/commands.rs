@@ -21,6 +21,7 @@ use crate::flags::Operand::{self, *};
 use Action::{Backup, Files, Health, Help, Lock, Next, Options, Recover, Send, Top, Words};
 use common::ctl::CtlReq::{self, *};
 use common::ctl::audit::Audited;
+use common::ctl::service::ServiceCommand;
 use common::getopt::Args;
 use std::ffi::OsString;
 
@@ -241,6 +242,12 @@ Replace the key with which this node authenticates to its peers.  Its unused
 join tokens end, and earlier copies of its data directory can no longer connect."),
 ], &[
     // Not released yet: new rows go here.
+    row("drain node", "", &[Node], Words(|w| drain(w, true)), "move all services off a node", "
+Move all services off a node, and keep them off until \"undrain\", even after a
+reboot.  Its other mounts and its vote stay."),
+    row("service", "", &[], Next(SERVICE), "", ""),
+    row("undrain node", "", &[Node], Words(|w| drain(w, false)), "allow services on a node again", "
+Make a drained node a standby again.  No service moves back by itself."),
 ]];
 
 #[rustfmt::skip]
@@ -294,6 +301,23 @@ Show the name of the cluster, and for each member its name, its release and
 when its last scrub was completed."),
 ], &[
     // Not released yet: new rows go here.
+    row("services", "", &[], Send(ShowServices), "list the services of the cluster", "
+List the services, each with its state, its holder and since when, its standbys
+in the order in which they would take over, and its last failure."),
+]];
+
+#[rustfmt::skip]
+pub const SERVICE: Table = &[&[
+    // Not released yet: new rows go here.
+    row("move name node", "", &[Word, Node], Words(move_service), "move a service to a node", "
+Stop a service where it runs, and wait until it runs on the given node."),
+    row("start name", "", &[Word], Words(|w| service(w, ServiceCommand::Start)),
+        "start a service on the best node", "
+Let a stopped service run again, forget its recent failures, and wait until it
+runs."),
+    row("stop name", "", &[Word], Words(|w| service(w, ServiceCommand::Stop)),
+        "stop a service on all nodes", "
+Stop a service for the whole cluster, until \"service start\"."),
 ]];
 
 #[rustfmt::skip]

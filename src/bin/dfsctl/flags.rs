@@ -33,7 +33,7 @@ pub struct Flags {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operand {
     Word,
-    /// A node ID, for which the user may give a name.  It must be the first operand.
+    /// A node ID, for which the user may give a name.  A command has at most one.
     Node,
     /// A path in the replicated file system, possibly through a mount.
     Path,

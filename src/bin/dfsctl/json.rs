@@ -78,8 +78,10 @@ pub fn format(report: Report, records: &Records) -> String {
             o.plain("omitted", records.omitted);
         }
         Report::Log => records.log.iter().for_each(|l| log(o, l)),
-        // cluster.rs, health.rs and top.rs have their own formats, and metrics have no JSON form.
-        Report::Cluster | Report::Health | Report::Load(_) | Report::Metrics => (),
+        // cluster.rs, health.rs, service.rs and top.rs have their own formats.
+        Report::Cluster | Report::Health | Report::Load(_) | Report::Services => (),
+        // Metrics have no JSON form.
+        Report::Metrics => (),
         Report::Summary => {
             records.summary.iter().for_each(|s| summary(o, s));
             peers(o, records);

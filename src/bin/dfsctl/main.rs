@@ -28,6 +28,7 @@
 //! | `client`         | one request and its reply                     |
 //! | `output`, `json` | replies as tables, and as JSON                |
 //! | `cluster`        | the output of show cluster                    |
+//! | `service`        | show services; waiting for a service command  |
 //! | `files`          | get, put, ls, rm and txn                      |
 //! | `backup`         | export, import, mirror, diff and restore      |
 //! | `join`, `lock`   | waiting for a join; running a locked command  |
@@ -61,6 +62,7 @@ mod parser;
 mod recover;
 mod resolve;
 mod restart;
+mod service;
 mod top;
 mod watchdog;
 
@@ -204,7 +206,11 @@ fn main() -> ExitCode {
     } else {
         args.operands.join(OsStr::new(" "))
     };
-    run(&req, &socket, as_json, with_names, &words.to_string_lossy())
+    let words = words.to_string_lossy();
+    match req {
+        CtlReq::Service(..) | CtlReq::Drain { .. } => service::main(&req, &socket, &words),
+        _ => run(&req, &socket, as_json, with_names, &words),
+    }
 }
 
 /// The exit status after a usage error.  To a monitoring system, 1 would mean a warning.
@@ -244,6 +250,8 @@ fn show(report: Report, records: &Records, as_json: bool, with_names: bool) {
     print(&match report {
         Report::Cluster if as_json => cluster::json(records),
         Report::Cluster => cluster::text(records),
+        Report::Services if as_json => service::json(records),
+        Report::Services => service::text(&records.services, with_names.then_some(&records.names)),
         _ if as_json => json::format(report, records),
         _ => output::columns(report, records, with_names),
     });

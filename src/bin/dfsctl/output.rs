@@ -75,8 +75,8 @@ pub fn columns(report: Report, records: &Records, with_names: bool) -> String {
                 n => out + &format!("and {n} more\n"),
             }
         }
-        // cluster.rs, health.rs and top.rs have their own formats.
-        Report::Cluster | Report::Health | Report::Load(_) => String::new(),
+        // cluster.rs, health.rs, service.rs and top.rs have their own formats.
+        Report::Cluster | Report::Health | Report::Load(_) | Report::Services => String::new(),
         Report::Summary => {
             let mut out = records
                 .summary

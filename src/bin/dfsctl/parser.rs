@@ -41,18 +41,23 @@ impl Command {
         getopt(self.words.clone(), self.row.options).ok_or(Failure::Usage)
     }
 
-    /// The first operand, if it gives a node by its name.
+    /// The position of the operand that is a node.
+    fn node_position(&self) -> Option<usize> {
+        self.row.operands.iter().position(|it| *it == Operand::Node)
+    }
+
+    /// That operand, if it gives the node by its name.
     pub fn node_name(&self) -> Option<&str> {
-        let name = self.words.first()?.to_str()?;
-        (self.row.operands.starts_with(&[Operand::Node]) && node_name::check(name).is_ok())
-            .then_some(name)
+        let name = self.words.get(self.node_position()?)?.to_str()?;
+        node_name::check(name).is_ok().then_some(name)
     }
 
     /// Builds the control request for the arguments, with the ID `node` in place of a node's name.
     /// Returns None for a command that is not a single request.
     pub fn request(&self, node: u64) -> Outcome<Option<CtlReq>> {
         let mut words = self.words.clone();
-        if let (Some(_), Some(word)) = (self.node_name(), words.first_mut()) {
+        let word = self.node_position().and_then(|at| words.get_mut(at));
+        if let (Some(_), Some(word)) = (self.node_name(), word) {
             *word = node.to_string().into();
         }
         match (&self.row.action, words.first()) {

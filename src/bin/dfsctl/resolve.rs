@@ -44,7 +44,7 @@ fn describe(id: NodeId, peers: &[CtlPeer]) -> String {
 }
 
 /// Sends a Show request and returns its records.  Exits on any failure.
-fn show(req: &CtlReq, socket: &Path) -> Records {
+pub fn show(req: &CtlReq, socket: &Path) -> Records {
     let _watchdog = Watchdog::for_request(req, socket);
     let path = socket.display();
     let mut connection = client::connect(socket).unwrap_or_else(|e| fatal!(e, "connect: {path}"));

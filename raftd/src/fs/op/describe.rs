@@ -108,6 +108,7 @@ impl Op {
             SetSchedule(_) | SetGrace { .. } | SetOrigin { .. } => Control,
             BeginRestore { .. } | EndRestore { .. } | DropRestoreSource { .. } => Control,
             AnnounceDrops(_) | DropEarly(_) | DismissDrops => Control,
+            Service(..) | Drain { .. } => Control,
             OpenSession { .. } | Recount => LongControl,
 
             // An atime update is not worth a conflict.

@@ -19,6 +19,7 @@ use crate::env::clock::Instant;
 use crate::env::tuning::Tunable;
 use crate::fs::op::{Op, Origin};
 use crate::fs::payload::Payload;
+use crate::fs::service::ServiceNo;
 use crate::fs::{Outcome, Verdict, batch};
 use crate::peer::link::Link;
 use crate::peer::wire::Proposal;
@@ -78,6 +79,7 @@ pub struct Pending {
     pub client: Option<ClientId>,
     pub is_unprivileged: bool,
     pub is_postponable: bool,
+    pub service: Option<ServiceNo>,
     pub speculative: Option<Speculative>,
     /// Where its result is recorded, if a mount has requested it.
     pub slot: Option<Slot>,
@@ -280,6 +282,9 @@ impl Window {
             if matches!(group[..], [only] if only.is_postponable) {
                 first.acked |= Origin::POSTPONABLE;
             }
+            // A group has one client.
+            let service = group.first().and_then(|p| p.service);
+            first.acked |= service.map_or(0, Origin::service_flags);
             origin.seq += group.len() as u64;
             let (op, payload) = join_group(&group);
             Proposal {
@@ -305,6 +310,7 @@ impl Pending {
             client: None,
             is_unprivileged: false,
             is_postponable: false,
+            service: None,
             speculative: None,
             slot: None,
             is_filler: false,

@@ -79,6 +79,7 @@ impl Host {
             peers: Vec::new(),
             mounts: Vec::new(),
             hooks: Vec::new(),
+            services: Vec::new(),
         };
         let state = State {
             conf,

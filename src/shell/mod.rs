@@ -12,14 +12,16 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! One run of a hook's command: its environment and its process group.
+//! One run of a command of a hook or service: its environment and its process group.
 
-use super::output::Output;
-use common::hook::{HookCommand, HookResult, HookVars};
+mod output;
+
+use common::hook::HookResult;
 use common::log_warn;
 use common::proc::{self, Pid};
 use common::sys::privilege;
 use common::sys::signal::Signal;
+use output::Output;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io;
@@ -30,56 +32,45 @@ const SHELL: &str = "/bin/sh";
 const PATH: &str = "/usr/bin:/bin:/usr/sbin:/sbin:/usr/local/bin:/usr/local/sbin";
 
 /// The guard leads the command's process group, and kills it when the pipe on its input closes.  So
-/// no command outlives the hook process, even if that is killed together with the parent.
+/// no command outlives this process, even if that is killed together with the parent.
 const GUARD: &str = "trap '' HUP INT TERM; read line; kill -KILL 0";
 
-/// What all runs of a command have in common.
+/// What all runs of commands have in common.
 pub struct Shell {
+    /// The prefix of log messages, such as "hook reload".
     name: String,
-    line: String,
     environment: Vec<(&'static str, OsString)>,
     /// /dev/null, which cannot be opened after pledge(2).
     null: File,
 }
 
 impl Shell {
-    /// Permanently becomes the command's user.
-    pub fn log_in(name: &str, command: &HookCommand) -> io::Result<Shell> {
+    /// Permanently becomes `user`.
+    pub fn log_in(name: &str, user: &str) -> io::Result<Shell> {
         let null = File::options().read(true).write(true).open("/dev/null")?;
         std::env::set_current_dir("/")?;
-        let home = privilege::log_in(&command.user)?;
+        let home = privilege::log_in(user)?;
         Ok(Shell {
             name: name.into(),
-            line: command.run.clone(),
             environment: vec![
-                ("DFSD_HOOK", name.into()),
                 ("HOME", home.into()),
-                ("LOGNAME", command.user.as_str().into()),
+                ("LOGNAME", user.into()),
                 ("PATH", PATH.into()),
                 ("SHELL", SHELL.into()),
-                ("USER", command.user.as_str().into()),
+                ("USER", user.into()),
             ],
             null,
         })
     }
 
-    /// Starts the command with `vars` in its environment.  It joins the process group of a guard, a
+    /// Starts `line` with `vars` in its environment.  It joins the process group of a guard, a
     /// second shell that kills the group when the job is dropped or this process dies.
-    pub fn start(&self, vars: &HookVars, node_name: &str) -> io::Result<Job> {
-        let numbers = [
-            ("DFSD_ALARM", Some(vars.alarm.into())),
-            ("DFSD_INDEX", Some(vars.index)),
-            ("DFSD_LEADER", Some(vars.leader.into())),
-            ("DFSD_LOCK_FENCE", vars.fence),
-            ("DFSD_QUORUM", Some(vars.quorum.into())),
-        ];
-        let as_text = |(name, number): (_, Option<u64>)| Some((name, number?.to_string()));
+    pub fn start(&self, line: &str, vars: Vec<(&str, String)>) -> io::Result<Job> {
         let (reader, writer) = io::pipe()?;
-        let mut command = shell(&self.line);
+        let mut command = shell(line);
         command
             .envs(self.environment.iter().cloned())
-            .env("DFSD_NODE_NAME", node_name)
-            .envs(numbers.into_iter().filter_map(as_text))
+            .envs(vars)
             .stdin(self.null.try_clone()?)
             .stdout(writer.try_clone()?)
             .stderr(writer);
@@ -133,6 +124,19 @@ impl Job {
         }
     }
 
+    /// Kills the process group, and the shell in case it has left that, without waiting for them.
+    pub fn kill(&mut self) {
+        self.signal(Signal::SIGKILL);
+        let _ = self.shell.kill();
+    }
+
+    /// Lets a running command go on after this process has exited.
+    pub fn abandon(mut self) {
+        let _ = self.guard.kill();
+        let _ = self.guard.wait();
+        std::mem::forget(self);
+    }
+
     /// Kills only the guard of a command that has exited, so that the command's background
     /// processes keep running: mail(1) delivers in one.
     pub fn release(mut self) {
@@ -145,7 +149,7 @@ impl Drop for Job {
         // The shell may have left the group.  If it has become another user, as with doas(1), it
         // cannot be killed, and raftd shows the hook as stuck while this waits.
         if let Err(e) = self.shell.kill() {
-            log_warn!(e, "hook {}: kill {}", self.name, self.shell.id());
+            log_warn!(e, "{}: kill {}", self.name, self.shell.id());
         }
         let _ = self.shell.wait();
         // This closes the guard's input.

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Copies the output of a hook's command to the log, within limits.
+//! Copies the output of a command to the log, within limits.
 
 use common::sys::poll::{self, PollFlags};
 use common::{log_info, log_warnx};
@@ -80,7 +80,7 @@ impl Output {
     fn log_line(&mut self) {
         if !self.line.is_empty() {
             let text = String::from_utf8_lossy(&self.line);
-            log_info!("hook {}: output: {text}", self.name);
+            log_info!("{}: output: {text}", self.name);
             self.line.clear();
             self.lines += 1;
         }
@@ -93,7 +93,7 @@ impl Output {
         if self.dropped > 0 {
             let name = &self.name;
             let bytes = self.dropped;
-            log_warnx!("hook {name}: too much output: {bytes} bytes not logged");
+            log_warnx!("{name}: too much output: {bytes} bytes not logged");
         }
     }
 }

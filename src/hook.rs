@@ -18,15 +18,13 @@
 //! the parent's unveil(2).  The command comes from the parent, and from raftd only numbers.  The
 //! process exits with the parent or with raftd.  It uses no sandbox that a command would inherit.
 
-mod command;
-mod output;
-
-use command::{Job, Shell};
+use crate::child::receive;
+use crate::shell::{Job, Shell};
 use common::hook::{
     HookEvent, HookResult, HookToParent, HookToRaftd, HookVars, ParentToHook, RaftdToHook,
     STOP_GRACE,
 };
-use common::imsg::{ImsgError, Imsgbuf, Message, ReadStatus};
+use common::imsg::{Imsgbuf, Message};
 use common::msg::PARENT_FRAME_MAX;
 use common::sys::pledge::pledge;
 use common::sys::poll::{PollFd, PollFlags, boottime};
@@ -59,6 +57,8 @@ enum End {
 struct HookProcess {
     name: String,
     node_name: String,
+    /// The command line.
+    line: String,
     shell: Shell,
     signals: Signals,
     parent: Imsgbuf<HookToParent, ParentToHook>,
@@ -96,14 +96,16 @@ pub fn main() -> ! {
     else {
         fatalx!("hook: unexpected {}", imsg.msg.name());
     };
-    proc::setproctitle(&format!("hook {name}"));
-    let shell =
-        Shell::log_in(&name, &command).unwrap_or_else(|e| fatal!(e, "user {}", command.user));
+    let title = format!("hook {name}");
+    proc::setproctitle(&title);
+    let user = &command.user;
+    let shell = Shell::log_in(&title, user).unwrap_or_else(|e| fatal!(e, "user {user}"));
     proc::child_ready(debug);
     pledge("stdio proc exec").unwrap_or_else(|e| fatal!(e, "pledge"));
     let mut process = HookProcess {
         name,
         node_name,
+        line: command.run,
         shell,
         signals,
         parent,
@@ -115,20 +117,6 @@ pub fn main() -> ! {
     };
     process.serve(event, command.timeout);
     log::exit(0)
-}
-
-/// The next message that has arrived, if any.  Fails once the channel is closed or broken.
-fn receive<Tx: Message, Rx: Message>(chan: &mut Imsgbuf<Tx, Rx>) -> Result<Option<Rx>, ImsgError> {
-    loop {
-        if let Some(imsg) = chan.get()? {
-            return Ok(Some(imsg.msg));
-        }
-        match chan.read()? {
-            ReadStatus::Data => (),
-            ReadStatus::WouldBlock => return Ok(None),
-            ReadStatus::Closed => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
-        }
-    }
 }
 
 impl HookProcess {
@@ -182,7 +170,7 @@ impl HookProcess {
     /// closed channel, or the removal of the hook, sets `end`.
     fn dispatch(&mut self) {
         while self.end.is_none() {
-            match receive(&mut self.parent) {
+            match receive(&mut self.parent).map(|it| it.map(|imsg| imsg.msg)) {
                 Ok(None) => break,
                 Ok(Some(ParentToHook::NodeName(name))) => self.node_name = name,
                 Ok(Some(_)) => self.end = Some(End::Retired),
@@ -190,7 +178,7 @@ impl HookProcess {
             }
         }
         while self.end.is_none() {
-            match receive(&mut self.raftd) {
+            match receive(&mut self.raftd).map(|it| it.map(|imsg| imsg.msg)) {
                 Ok(None) => return,
                 Ok(Some(RaftdToHook::Run(vars))) => {
                     self.requested = Some(vars);
@@ -208,10 +196,25 @@ impl HookProcess {
         }
     }
 
+    /// The variables that tell the command of this hook and of the node's state.
+    fn environment(&self, vars: &HookVars) -> Vec<(&'static str, String)> {
+        let flag = |is_set| u8::from(is_set).to_string();
+        let mut all = vec![
+            ("DFSD_ALARM", flag(vars.alarm)),
+            ("DFSD_HOOK", self.name.clone()),
+            ("DFSD_INDEX", vars.index.to_string()),
+            ("DFSD_LEADER", flag(vars.leader)),
+            ("DFSD_NODE_NAME", self.node_name.clone()),
+            ("DFSD_QUORUM", flag(vars.quorum)),
+        ];
+        all.extend(vars.fence.map(|it| ("DFSD_LOCK_FENCE", it.to_string())));
+        all
+    }
+
     /// Runs the command once, and logs the result.
     fn run(&mut self, vars: HookVars, timeout: Duration) -> HookResult {
         log_debug!("hook {}: running", self.name);
-        let job = self.shell.start(&vars, &self.node_name);
+        let job = self.shell.start(&self.line, self.environment(&vars));
         let result = job.and_then(|job| self.supervise(job, timeout, vars.fence.is_some()));
         let name = &self.name;
         match result {

@@ -1,0 +1,220 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The IP addresses of services: adding and removing them with the system's own tool, and telling
+//! the neighbours.  Nothing here reads from the network.
+
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+use nix::net::if_::if_nametoindex;
+use nix::sys::socket::{
+    AddressFamily, LinkAddr, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrIn6,
+    SockaddrStorage, sendto, setsockopt, socket, sockopt,
+};
+use std::io;
+use std::net::{IpAddr, Ipv6Addr, SocketAddrV6};
+use std::os::fd::AsRawFd;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+pub use os::{add, extend, remove};
+
+/// The IP address in `addr`, if it is one.
+fn ip_of(addr: Option<SockaddrStorage>) -> Option<IpAddr> {
+    let addr = addr?;
+    let v4 = addr.as_sockaddr_in().map(|it| it.ip().into());
+    v4.or(addr.as_sockaddr_in6().map(|it| it.ip().into()))
+}
+
+/// The length of the prefix of `entry`, if its network contains `ip`.
+fn match_length(entry: &InterfaceAddress, ip: IpAddr) -> Option<u32> {
+    let bits = |ip| match ip {
+        IpAddr::V4(ip) => u128::from(ip.to_bits()),
+        IpAddr::V6(ip) => ip.to_bits(),
+    };
+    let own = ip_of(entry.address).filter(|own| own.is_ipv4() == ip.is_ipv4())?;
+    let mask = bits(ip_of(entry.netmask)?);
+    (bits(own) & mask == bits(ip) & mask).then_some(mask.count_ones())
+}
+
+/// The interface with the smallest network that contains `ip`.
+pub fn interface_for(ip: IpAddr) -> io::Result<Option<String>> {
+    let candidates = getifaddrs()?.filter_map(|it| Some((match_length(&it, ip)?, it)));
+    let best = candidates.max_by_key(|(length, _)| *length);
+    Ok(best.map(|(_, entry)| interface_name(&entry)))
+}
+
+/// The interface that has the address `ip`.
+pub fn owner(ip: IpAddr) -> io::Result<Option<String>> {
+    let found = getifaddrs()?.find(|entry| ip_of(entry.address) == Some(ip));
+    Ok(found.as_ref().map(interface_name))
+}
+
+/// Linux gives the label of an address, such as eth0:1, in place of its interface.
+fn interface_name(entry: &InterfaceAddress) -> String {
+    let name = entry.interface_name.split(':').next();
+    name.unwrap_or_default().into()
+}
+
+/// Tells the neighbours on `interface` that `ip` has moved there.
+pub fn announce(interface: &str, ip: IpAddr) -> io::Result<()> {
+    let entries = getifaddrs()?.filter(|entry| entry.interface_name == interface);
+    let mut links = entries.filter_map(|entry| entry.address?.as_link_addr().copied());
+    // Loopback and tunnels have no neighbours that cache a hardware address.
+    let Some(link) = links.next().filter(has_ethernet_address) else {
+        return Ok(());
+    };
+    match ip {
+        IpAddr::V4(ip) => os::send_gratuitous_arp(&link, ip),
+        IpAddr::V6(ip) => advertise(interface, link.addr().unwrap_or_default(), ip),
+    }
+}
+
+fn has_ethernet_address(link: &LinkAddr) -> bool {
+    os::hardware_length(link) == 6 && link.addr().is_some_and(|addr| addr != [0; 6])
+}
+
+/// Sends an unsolicited neighbor advertisement (RFC 4861, section 7.2.6).
+fn advertise(interface: &str, hardware: [u8; 6], ip: Ipv6Addr) -> io::Result<()> {
+    // The type, the code, the checksum that the kernel computes, and the override flag.
+    const HEADER: [u8; 8] = [136, 0, 0, 0, 0x20, 0, 0, 0];
+    // The type of the option for the target's hardware address, and its length in units of 8.
+    const OPTION: [u8; 2] = [2, 1];
+    const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
+    let flags = SockFlag::SOCK_CLOEXEC;
+    let fd = socket(
+        AddressFamily::Inet6,
+        SockType::Raw,
+        flags,
+        SockProtocol::IcmpV6,
+    )?;
+    setsockopt(&fd, sockopt::Ipv6MulticastHops, &255)?;
+    let to = SockaddrIn6::from(SocketAddrV6::new(
+        ALL_NODES,
+        0,
+        0,
+        if_nametoindex(interface)?,
+    ));
+    let packet = [&HEADER[..], &ip.octets(), &OPTION, &hardware].concat();
+    sendto(fd.as_raw_fd(), &packet, &to, MsgFlags::MSG_DONTWAIT)?;
+    Ok(())
+}
+
+/// Runs `program` with the words of `line`.  If it fails, its message becomes the error.
+fn run(program: &str, line: &str) -> io::Result<()> {
+    let mut command = Command::new(program);
+    command.args(line.split(' ')).env_clear();
+    command.env("PATH", "/sbin:/usr/sbin:/bin:/usr/bin");
+    // A pipe, because /dev/null cannot be opened under pledge(2).
+    let output = command.stdin(Stdio::piped()).output();
+    let output = output.map_err(|e| io::Error::other(format!("{program}: {e}")))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let message = String::from_utf8_lossy(&output.stderr);
+    Err(io::Error::other(format!("{program}: {}", message.trim())))
+}
+
+#[cfg(not(target_os = "openbsd"))]
+mod os {
+    use super::*;
+    use std::net::Ipv4Addr;
+
+    /// Adds an address, which the kernel removes by itself after `lifetime`.  It is marked as
+    /// deprecated, so that no connection of another program picks it as its source.
+    pub fn add(interface: &str, ip: IpAddr, prefix: u8, lifetime: Duration) -> io::Result<()> {
+        let seconds = lifetime.as_secs();
+        let options = if ip.is_ipv6() { " nodad" } else { "" };
+        let address = format!("{ip}/{prefix} dev {interface}{options}");
+        run(
+            "ip",
+            &format!("address replace {address} valid_lft {seconds} preferred_lft 0"),
+        )
+    }
+
+    /// Gives an address of `add` a new lifetime.
+    pub fn extend(interface: &str, ip: IpAddr, prefix: u8, lifetime: Duration) -> io::Result<()> {
+        add(interface, ip, prefix, lifetime)
+    }
+
+    /// Removes an address, if it has the mark of `add`.  So a mistake in dfsd.conf cannot remove
+    /// the machine's own.
+    pub fn remove(interface: &str, ip: IpAddr) -> io::Result<()> {
+        run(
+            "ip",
+            &format!("address flush dev {interface} to {ip} deprecated"),
+        )
+    }
+
+    pub fn hardware_length(link: &LinkAddr) -> usize {
+        link.halen()
+    }
+
+    /// Broadcasts an ARP announcement (RFC 5227, section 2.3).  A packet socket without a protocol
+    /// receives nothing.
+    pub fn send_gratuitous_arp(link: &LinkAddr, ip: Ipv4Addr) -> io::Result<()> {
+        // The frame's type; Ethernet and IPv4, with their address lengths; a request.
+        const HEADER: [u8; 10] = [8, 6, 0, 1, 8, 0, 6, 4, 0, 1];
+        let own = link.addr().unwrap_or_default();
+        let ip = ip.octets();
+        let frame = [&[0xff; 6][..], &own, &HEADER, &own, &ip, &[0; 6], &ip].concat();
+        let fd = socket(
+            AddressFamily::Packet,
+            SockType::Raw,
+            SockFlag::SOCK_CLOEXEC,
+            None,
+        )?;
+        sendto(fd.as_raw_fd(), &frame, link, MsgFlags::MSG_DONTWAIT)?;
+        Ok(())
+    }
+}
+
+#[cfg(target_os = "openbsd")]
+mod os {
+    use super::*;
+    use std::net::Ipv4Addr;
+
+    fn family(ip: IpAddr) -> &'static str {
+        if ip.is_ipv4() { "inet" } else { "inet6" }
+    }
+
+    /// Adds an address.  It stays until it is removed: IPv4 addresses have no lifetime here.
+    pub fn add(interface: &str, ip: IpAddr, prefix: u8, _lifetime: Duration) -> io::Result<()> {
+        let options = if ip.is_ipv6() { " pltime 0" } else { "" };
+        let family = family(ip);
+        run(
+            "ifconfig",
+            &format!("{interface} {family} {ip}/{prefix} alias{options}"),
+        )
+    }
+
+    pub fn extend(_: &str, _: IpAddr, _: u8, _lifetime: Duration) -> io::Result<()> {
+        Ok(())
+    }
+
+    pub fn remove(interface: &str, ip: IpAddr) -> io::Result<()> {
+        run(
+            "ifconfig",
+            &format!("{interface} {} {ip} -alias", family(ip)),
+        )
+    }
+
+    pub fn hardware_length(link: &LinkAddr) -> usize {
+        link.alen()
+    }
+
+    /// Does nothing: the kernel announces each new address (arp_rtrequest).
+    pub fn send_gratuitous_arp(_: &LinkAddr, _: Ipv4Addr) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,413 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Services: which node holds each, and which nodes could.
+//!
+//! A node enrolls as a candidate for each service in its dfsd.conf, and claims one that is free.  It
+//! holds the service until it releases it, or the leader finds that its lease has ended.
+//!
+//! ```text
+//!            Claim           Started
+//!   free ------------> held ---------> held, started
+//!     ^                  |                  |
+//!     +------------------+------------------+  Release, Expire
+//! ```
+//!
+//! The proposals of a service's volume carry its number (`Origin::service`), and fail unless their
+//! node holds it.  So no change of a former holder follows the next claim.  A node that claims the
+//! service again first lets its old volume finish, and its session keeps that order.
+
+use super::effects::Change;
+use super::error::{OpError, OpResult};
+use super::execution::Execution;
+use super::{dirent, inode, lock, session};
+use crate::meta::schema::{DRAINED, SERVICE, key};
+use crate::meta::{MetaError, MetaResult, View};
+use common::conf::{PATH_MAX, is_cluster_name};
+use common::ctl::service::{LastFailure, ServiceCommand};
+use common::fs::{FsError, InodeNo, MountRoot, NodeId, SessionId};
+use common::service::Failure;
+use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU8;
+use std::time::Duration;
+
+/// The first cluster version with services.
+pub const SERVICES_SINCE: u16 = 20;
+
+/// Identifies a service while any node is a candidate for it.
+pub type ServiceNo = NonZeroU8;
+
+/// What `Op::Service` does.  Unless it names a node, it concerns the one that proposes it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ServiceOp {
+    Enroll(Offer),
+    /// The node no longer has the block, or is no longer a member.
+    Withdraw(NodeId),
+    Claim {
+        lease: Duration,
+    },
+    /// The service has passed its first check under this grant.
+    Started {
+        fence: u64,
+    },
+    /// It has run for long enough that earlier failures no longer count.
+    Stable {
+        fence: u64,
+    },
+    Release {
+        fence: u64,
+        failure: Option<Failure>,
+    },
+    /// The holder's lease has ended.  Leader only.
+    Expire {
+        fence: u64,
+    },
+    Command(ServiceCommand),
+}
+
+/// What a node says of itself as a candidate.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Offer {
+    pub priority: u8,
+    /// The path of the volume's directory in its dfsd.conf.
+    pub subtree: Vec<u8>,
+    /// It could start the service now.  The end of a grant clears this.
+    pub is_ready: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Candidate {
+    pub offer: Offer,
+    /// How often the service has failed there since it was last stable, or started by command.
+    pub failures: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Holder {
+    pub node: NodeId,
+    /// The log index of the claim.
+    pub fence: u64,
+    /// The time of the claim, in seconds since 1970.
+    pub since: i64,
+    pub lease: Duration,
+    pub is_started: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceRecord {
+    /// It comes first, so that `is_held_by` need not decode the rest.
+    pub holder: Option<Holder>,
+    pub name: String,
+    /// The directory of its volume, since the first claim.  It may have been renamed or removed.
+    pub dir: Option<MountRoot>,
+    /// It has been stopped since the last claim, so the next one prefers the configured path.
+    pub follows_path: bool,
+    pub is_stopped: bool,
+    /// The node to which it is being moved.
+    pub target: Option<NodeId>,
+    pub candidates: BTreeMap<NodeId, Candidate>,
+    /// All its failures so far.
+    pub failures: u64,
+    pub last_failure: Option<LastFailure>,
+}
+
+impl ServiceRecord {
+    /// Whether `node` has the grant with this fencing number, or any node if that is None.
+    fn has_grant(&self, node: Option<NodeId>, fence: u64) -> bool {
+        let is_it = |it: Holder| it.fence == fence && node.is_none_or(|node| node == it.node);
+        self.holder.is_some_and(is_it)
+    }
+
+    fn forget_failures(&mut self) {
+        self.candidates.values_mut().for_each(|it| it.failures = 0);
+    }
+
+    /// Ends the present grant at `time`.  Its node must enroll again before it gets another.
+    fn end_grant(&mut self, failure: Option<Failure>, time: i64) {
+        let Some(Holder { node, .. }) = self.holder.take() else {
+            return;
+        };
+        if let Some(candidate) = self.candidates.get_mut(&node) {
+            let counts = failure.is_some_and(|it| it != Failure::Lease);
+            candidate.failures = candidate.failures.saturating_add(counts.into());
+            candidate.offer.is_ready = false;
+        }
+        if let Some(what) = failure {
+            self.failures += 1;
+            self.last_failure = Some(LastFailure { node, what, time });
+        }
+    }
+}
+
+/// All services of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ServiceTable {
+    pub services: BTreeMap<ServiceNo, ServiceRecord>,
+    /// The nodes that must hold no service.
+    pub drained: BTreeSet<NodeId>,
+}
+
+impl ServiceTable {
+    pub fn load(v: &View<'_>) -> MetaResult<ServiceTable> {
+        let mut services = BTreeMap::new();
+        for found in v.load_range(&[], &[SERVICE], |number| number, "service")? {
+            let (number, record) = found?;
+            let number = u8::try_from(number).ok().and_then(ServiceNo::new);
+            services.insert(number.ok_or(MetaError::Corrupt("service"))?, record);
+        }
+        let drained = v.load(DRAINED, "drained nodes")?.unwrap_or_default();
+        Ok(ServiceTable { services, drained })
+    }
+
+    pub fn find(&self, name: &str) -> Option<(ServiceNo, &ServiceRecord)> {
+        let found = self.services.iter().find(|(_, it)| it.name == name);
+        found.map(|(number, record)| (*number, record))
+    }
+
+    /// Whether the holder must stop the service, because of a stop, a move or a drain.
+    pub fn must_yield(&self, record: &ServiceRecord) -> bool {
+        let is_unwanted = |it: Holder| {
+            record.is_stopped || record.target.is_some() || self.drained.contains(&it.node)
+        };
+        record.holder.is_some_and(is_unwanted)
+    }
+
+    /// The other nodes that may claim the service, the best first: the target of a move, then those
+    /// with fewer failures, then those with a higher priority.
+    pub fn successors(&self, record: &ServiceRecord) -> Vec<NodeId> {
+        let holder = record.holder.map(|it| it.node);
+        let mut ready = Vec::from_iter(record.candidates.iter().filter(|(node, it)| {
+            it.offer.is_ready && !self.drained.contains(node) && holder != Some(**node)
+        }));
+        ready.sort_by_key(|(node, it)| {
+            (
+                record.target != Some(**node),
+                it.failures,
+                Reverse(it.offer.priority),
+            )
+        });
+        ready.into_iter().map(|(node, _)| *node).collect()
+    }
+
+    /// The directory that a claim would get, if its node has the path `subtree`.  Fails with `Busy`
+    /// if that directory is locked, or overlaps the volume of another service that is held.
+    pub fn claimable(
+        &self,
+        v: &View<'_>,
+        record: &ServiceRecord,
+        subtree: &[u8],
+    ) -> OpResult<MountRoot> {
+        let dir = directory(v, record, subtree)?;
+        let inodes = super::superblock::load(v)?.used_inodes;
+        let others = self.services.values().filter(|it| it.name != record.name);
+        for other in others.filter(|it| it.holder.is_some()) {
+            if let Some(other) = existing(v, other.dir)?
+                && (dirent::is_within(v, dir.ino, other.ino, inodes)?
+                    || dirent::is_within(v, other.ino, dir.ino, inodes)?)
+            {
+                return Err(FsError::Busy.into());
+            }
+        }
+        if !lock::get(v, dir.ino)?.held.is_empty() {
+            return Err(FsError::Busy.into());
+        }
+        Ok(dir)
+    }
+}
+
+/// Whether `node` holds the service, so that its volume may change files.
+pub(super) fn is_held_by(v: &View<'_>, number: ServiceNo, node: NodeId) -> MetaResult<bool> {
+    let Some(value) = v.get(&key(SERVICE, number.get().into()))? else {
+        return Ok(false);
+    };
+    let decoded = postcard::take_from_bytes::<Option<Holder>>(value);
+    let (holder, _) = decoded.map_err(|_| MetaError::Corrupt("service"))?;
+    Ok(holder.is_some_and(|holder| holder.node == node))
+}
+
+/// The directory of a service's volume.  A service keeps the one that it has had, wherever that is
+/// now.  It takes the one at `subtree` only if its own is gone, or after a stop.
+pub fn directory(v: &View<'_>, record: &ServiceRecord, subtree: &[u8]) -> OpResult<MountRoot> {
+    let own = existing(v, record.dir)?;
+    let at_path = at_path(v, subtree)?;
+    let chosen = if record.follows_path {
+        at_path.or(own)
+    } else {
+        own.or(at_path)
+    };
+    Ok(chosen.ok_or(FsError::NotFound)?)
+}
+
+/// The directory at `path`, if there is one.
+pub fn at_path(v: &View<'_>, path: &[u8]) -> MetaResult<Option<MountRoot>> {
+    as_directory(v, dirent::walk(v, InodeNo::ROOT, path))
+}
+
+/// `dir`, unless it has been removed.
+pub fn existing(v: &View<'_>, dir: Option<MountRoot>) -> MetaResult<Option<MountRoot>> {
+    let ino = dir.map(|dir| dir.ino).ok_or(FsError::NotFound.into());
+    Ok(as_directory(v, ino)?.filter(|found| Some(*found) == dir))
+}
+
+fn as_directory(v: &View<'_>, ino: OpResult<InodeNo>) -> MetaResult<Option<MountRoot>> {
+    match ino.and_then(|ino| inode::getattr(v, ino)) {
+        Ok(attr) => Ok(MountRoot::of(&attr)),
+        Err(OpError::Fs(_)) => Ok(None),
+        Err(OpError::Meta(e)) => Err(e),
+    }
+}
+
+impl Execution<'_, '_> {
+    /// Executes `op` for the service `name`.  `session` is None in an entry of the leader.
+    pub(super) fn change_service(
+        &mut self,
+        name: &str,
+        op: &ServiceOp,
+        session: Option<SessionId>,
+    ) -> OpResult<()> {
+        let mut table = ServiceTable::load(self.tx)?;
+        let proposer = session
+            .map(|id| session::session(self.tx, id))
+            .transpose()?;
+        let node = proposer.flatten().map(|it| it.node);
+        let (number, mut record) = match (table.find(name), op) {
+            (Some((number, record)), _) => (number, record.clone()),
+            (None, ServiceOp::Enroll(_)) => new_service(&table, name)?,
+            (None, _) => return Err(FsError::NotFound.into()),
+        };
+        match (op, node) {
+            (ServiceOp::Enroll(offer), Some(node)) if offer.subtree.len() <= PATH_MAX => {
+                let failures = record.candidates.get(&node).map_or(0, |it| it.failures);
+                let offer = offer.clone();
+                record
+                    .candidates
+                    .insert(node, Candidate { offer, failures });
+            }
+            (ServiceOp::Withdraw(node), _) => drop(record.candidates.remove(node)),
+            (ServiceOp::Claim { lease }, Some(node)) => {
+                self.claim_service(&table, &mut record, node, *lease)?;
+            }
+            (ServiceOp::Started { fence }, Some(_)) if record.has_grant(node, *fence) => {
+                record.holder.iter_mut().for_each(|it| it.is_started = true);
+            }
+            (ServiceOp::Stable { fence }, Some(_)) if record.has_grant(node, *fence) => {
+                record.forget_failures();
+            }
+            (ServiceOp::Release { fence, failure }, Some(_)) if record.has_grant(node, *fence) => {
+                record.end_grant(*failure, self.time.sec);
+            }
+            (ServiceOp::Expire { fence }, None) if record.has_grant(None, *fence) => {
+                record.end_grant(Some(Failure::Lease), self.time.sec);
+            }
+            (ServiceOp::Command(command), _) => obey(&table, &mut record, *command)?,
+            _ => return Err(FsError::Invalid.into()),
+        }
+        let key = key(SERVICE, number.get().into());
+        if record.candidates.is_empty() && record.holder.is_none() {
+            self.tx.delete(&key)?;
+            table.services.remove(&number);
+        } else {
+            self.tx.save(&key, &record, "service")?;
+            table.services.insert(number, record);
+        }
+        self.notify(Change::Services(table));
+        Ok(())
+    }
+
+    /// Gives a free service to `node`.  Apply cannot know which nodes are alive, so it accepts any
+    /// that is ready; the candidates themselves let the better ones go first.
+    fn claim_service(
+        &self,
+        table: &ServiceTable,
+        record: &mut ServiceRecord,
+        node: NodeId,
+        lease: Duration,
+    ) -> OpResult<()> {
+        let is_free = record.holder.is_none() && !record.is_stopped;
+        let may_claim = is_free && table.successors(record).contains(&node);
+        let candidate = record.candidates.get(&node).filter(|_| may_claim);
+        let subtree = &candidate.ok_or(FsError::WouldBlock)?.offer.subtree;
+        record.dir = Some(table.claimable(self.tx, record, subtree)?);
+        record.follows_path = false;
+        record.target = None;
+        record.holder = Some(Holder {
+            node,
+            fence: self.index,
+            since: self.time.sec,
+            lease,
+            is_started: false,
+        });
+        Ok(())
+    }
+
+    /// Keeps all services off `node`, or allows them there again.
+    pub(super) fn drain(&mut self, node: NodeId, is_drained: bool) -> MetaResult<()> {
+        let mut table = ServiceTable::load(self.tx)?;
+        if is_drained {
+            table.drained.insert(node);
+        } else {
+            table.drained.remove(&node);
+        }
+        if table.drained.is_empty() {
+            self.tx.delete(DRAINED)?;
+        } else {
+            self.tx.save(DRAINED, &table.drained, "drained nodes")?;
+        }
+        self.notify(Change::Services(table));
+        Ok(())
+    }
+}
+
+/// An empty record with the lowest unused number.  Fails with `TooBig` if there is none.
+fn new_service(table: &ServiceTable, name: &str) -> OpResult<(ServiceNo, ServiceRecord)> {
+    if !is_cluster_name(name) {
+        return Err(FsError::Invalid.into());
+    }
+    let mut numbers = (1..=u8::MAX).filter_map(ServiceNo::new);
+    let number = numbers.find(|number| !table.services.contains_key(number));
+    let record = ServiceRecord {
+        name: name.into(),
+        ..ServiceRecord::default()
+    };
+    Ok((number.ok_or(FsError::TooBig)?, record))
+}
+
+/// Records an administrator's command.  The nodes then follow it by themselves.
+fn obey(table: &ServiceTable, record: &mut ServiceRecord, command: ServiceCommand) -> OpResult<()> {
+    match command {
+        ServiceCommand::Start => {
+            record.is_stopped = false;
+            record.forget_failures();
+        }
+        ServiceCommand::Stop => {
+            record.is_stopped = true;
+            record.follows_path = true;
+            record.target = None;
+        }
+        ServiceCommand::Move(node) if record.holder.is_some_and(|it| it.node == node) => {
+            record.target = None;
+        }
+        ServiceCommand::Move(node) if table.successors(record).contains(&node) => {
+            record.target = Some(node);
+            record
+                .candidates
+                .entry(node)
+                .and_modify(|it| it.failures = 0);
+        }
+        ServiceCommand::Move(_) => return Err(FsError::WouldBlock.into()),
+    }
+    Ok(())
+}

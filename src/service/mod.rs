@@ -1,0 +1,369 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The service process: starts, checks and stops one service on this node, as root.
+//!
+//! ```text
+//!   grant:            mount the volume, add the addresses, start, check until it is good, check ...
+//!   stop, move,
+//!   failure:          stop, remove the addresses, unmount, release
+//!   end of the lease: abort the volume, remove the addresses, release, stop
+//! ```
+//!
+//! It is dfsd executed again, like a hook process.  It outlasts raftd, and waits for no command
+//! without watching the lease, so a raftd or a command that hangs cannot keep an address here.  It
+//! uses no sandbox that a command would inherit.
+
+mod addresses;
+mod state;
+
+use crate::shell::{Job, Shell};
+use common::hook::HookResult;
+use common::imsg::Imsgbuf;
+use common::msg::PARENT_FRAME_MAX;
+use common::service::{Failure, Legacy, ParentToService, Phase, ServiceToParent};
+use common::sys::pledge::pledge;
+use common::sys::signal::Signal::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
+use common::sys::signal::Signals;
+use common::{fatal, fatalx, log, log_info, log_warn, log_warnx, proc};
+use state::{Exit, State, Volume, now};
+use std::fs;
+use std::time::{Duration, Instant};
+
+/// The first argument with which the parent executes dfsd as a service process.
+pub const FLAG: &str = "--service";
+
+/// A running service has failed after this many bad checks in a row.
+const BAD_CHECKS: u32 = 3;
+/// The time limit of a check, unless the interval is longer.
+const CHECK_LIMIT: Duration = Duration::from_secs(10);
+/// The pause between the checks of a service that is starting.
+const START_POLL: Duration = Duration::from_millis(100);
+/// How long a start or stop command may delay the exit of this process.
+const COMMAND_GRACE: Duration = Duration::from_secs(12);
+/// A service process exits within this time, which includes the unmount and the release.
+pub const EXIT_LIMIT: Duration = Duration::from_secs(16);
+
+#[derive(Clone, Copy, PartialEq)]
+enum Command {
+    Start,
+    Check,
+    Stop,
+}
+
+/// The service is to be stopped, or its grant has ended.
+struct Ended;
+
+struct ServiceProcess {
+    state: State,
+    shell: Shell,
+    /// Commands that were killed and have not exited.  One may wait for the volume.
+    killed: Vec<Job>,
+}
+
+/// Receives the service from the parent, and runs it whenever this node holds it.
+pub fn main() -> ! {
+    let has_flag = |flag| std::env::args_os().any(|arg| arg == flag);
+    let debug = has_flag("-d");
+    let channel = proc::child_init("dfsd", debug, has_flag("-v"));
+    // Caught rather than ignored, because a command would inherit that.
+    let signals = Signals::new(&[SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM]);
+    let signals = signals.unwrap_or_else(|e| fatal!(e, "signal"));
+    let mut parent = Imsgbuf::new(channel, PARENT_FRAME_MAX);
+    parent.allow_fdpass();
+    let mut next = || match parent.recv_blocking() {
+        Ok(Some(imsg)) => imsg.msg,
+        Ok(None) => log::exit(0),
+        Err(e) => fatal!(e, "service: parent"),
+    };
+    let (ParentToService::Reconf { service, node_name }, ParentToService::Startup(legacy)) =
+        (next(), next())
+    else {
+        fatalx!("service: unexpected message");
+    };
+    let state = State::new(service, node_name, signals, parent);
+    proc::setproctitle(&state.name);
+    let shell = Shell::log_in(&state.name, "root").unwrap_or_else(|e| fatal!(e, "user root"));
+    proc::child_ready(debug);
+    // rpath: the mount point.  inet, mcast: finding and announcing the addresses.
+    let promises = "stdio rpath recvfd proc exec inet mcast";
+    pledge(promises).unwrap_or_else(|e| fatal!(e, "pledge"));
+    let killed = Vec::new();
+    ServiceProcess {
+        state,
+        shell,
+        killed,
+    }
+    .serve(legacy)
+}
+
+impl ServiceProcess {
+    fn serve(&mut self, legacy: Legacy) -> ! {
+        if let Legacy::Grant(grant) = legacy {
+            self.state.status.grant = Some(grant);
+            self.state.status.last_fence = grant.fence;
+            self.state.volume = Volume::Attached;
+            self.state.dispatch();
+            let _ = self.resume();
+            self.finish();
+        } else {
+            self.state.addresses.remove();
+            self.state.dispatch();
+            if legacy == Legacy::Unknown || self.may_be_running() {
+                self.run(Command::Stop, Instant::now() + self.state.service.timeout);
+            }
+        }
+        loop {
+            self.state.status.is_ready = !self.state.is_exiting(Exit::Leave);
+            let last = self.state.status.last_fence;
+            while self.state.status.is_ready && self.state.status.last_fence == last {
+                self.suspend_if_asked();
+                self.wait(None);
+            }
+            if self.state.status.grant.is_some() {
+                let _ = self.start().and_then(|()| self.monitor());
+                self.finish();
+            } else if self.state.is_exiting(Exit::Leave) {
+                self.leave();
+            }
+        }
+    }
+
+    /// Whether the service may be running without the volume: on the dead mount of an earlier dfsd,
+    /// or on the files of the covered directory.  A start command would then leave it there.
+    fn may_be_running(&self) -> bool {
+        let entries = fs::read_dir(&self.state.service.point);
+        entries.map_or(true, |mut entries| entries.next().is_some())
+    }
+
+    /// Mounts the volume, adds the addresses, and runs the start command.
+    fn start(&mut self) -> Result<(), Ended> {
+        log_info!("{}: starting", self.state.name);
+        if self.may_be_running() {
+            self.run(Command::Stop, Instant::now() + self.state.service.timeout);
+        }
+        self.proceed()?;
+        self.state.volume = Volume::Attaching;
+        self.state.tell_parent(&ServiceToParent::Attach);
+        while self.state.volume == Volume::Attaching {
+            self.wait(None);
+        }
+        self.add_addresses(false)?;
+        let deadline = Instant::now() + self.state.service.timeout;
+        let result = self.run(Command::Start, deadline);
+        self.judge(result, Failure::Start)?;
+        self.await_good_check(deadline)
+    }
+
+    /// Goes on with the grant of the previous process.
+    fn resume(&mut self) -> Result<(), Ended> {
+        self.add_addresses(true)?;
+        match self.state.status.grant.map(|it| it.phase) {
+            Some(Phase::Starting) => {
+                self.await_good_check(Instant::now() + self.state.service.timeout)?
+            }
+            Some(Phase::Running) => {}
+            Some(Phase::Stopping) | None => return Err(Ended),
+        }
+        self.monitor()
+    }
+
+    fn add_addresses(&mut self, is_inherited: bool) -> Result<(), Ended> {
+        let grant = self.state.status.grant.ok_or(Ended)?;
+        if !self.state.addresses.add(now(), grant.until, is_inherited) {
+            self.state.fail(Failure::Address);
+            return Err(Ended);
+        }
+        Ok(())
+    }
+
+    /// Checks a service that is starting, until that succeeds or `deadline` has passed.
+    fn await_good_check(&mut self, deadline: Instant) -> Result<(), Ended> {
+        loop {
+            let result = self.run(Command::Check, deadline.min(self.check_deadline()));
+            if result == HookResult::Ok || Instant::now() + START_POLL >= deadline {
+                self.judge(result, Failure::Check)?;
+                self.state.set_phase(Phase::Running);
+                log_info!("{}: running", self.state.name);
+                return Ok(());
+            }
+            self.pause(START_POLL)?;
+        }
+    }
+
+    /// Checks a running service, until it must end.
+    fn monitor(&mut self) -> Result<(), Ended> {
+        let mut bad = 0;
+        loop {
+            self.pause(self.state.service.interval)?;
+            let result = self.run(Command::Check, self.check_deadline());
+            bad = if result.is_failure() { bad + 1 } else { 0 };
+            if bad == BAD_CHECKS {
+                self.judge(result, Failure::Check)?;
+            } else if bad > 0 {
+                log_warnx!("{}: bad check: {result}", self.state.name);
+            }
+        }
+    }
+
+    fn check_deadline(&self) -> Instant {
+        Instant::now() + self.state.service.interval.max(CHECK_LIMIT)
+    }
+
+    /// Stops the service and gives up what is left of its grant.
+    fn finish(&mut self) {
+        log_info!("{}: stopping", self.state.name);
+        self.state.set_phase(Phase::Stopping);
+        let result = self.run(Command::Stop, Instant::now() + self.state.service.timeout);
+        if result.is_failure() {
+            self.state.fail(Failure::Stop(result));
+        } else if self.state.volume == Volume::Attached {
+            self.state.addresses.remove();
+            self.state.volume = Volume::Detaching;
+            self.state.tell_parent(&ServiceToParent::Detach);
+            self.await_detached();
+        }
+        self.state.fence();
+        self.await_detached();
+        log_info!("{}: stopped", self.state.name);
+    }
+
+    fn await_detached(&mut self) {
+        while self.state.volume != Volume::Detached {
+            self.wait(None);
+        }
+    }
+
+    /// Exits once raftd has told the cluster, so that a standby need not wait for the lease.
+    fn leave(&mut self) -> ! {
+        let deadline = Instant::now() + (EXIT_LIMIT - COMMAND_GRACE) / 2;
+        while self.state.has_raftd() && Instant::now() < deadline {
+            self.wait(Some(deadline));
+        }
+        log::exit(0)
+    }
+
+    /// For dfsctl restart: tells the parent what its next service process will find, and exits.
+    fn suspend_if_asked(&mut self) {
+        if self.state.is_exiting(Exit::Suspend) {
+            let legacy = match self.state.status.grant {
+                Some(grant) if self.state.volume == Volume::Attached => Legacy::Grant(grant),
+                _ if self.state.status.is_ready => Legacy::Nothing,
+                _ => Legacy::Unknown,
+            };
+            self.state.tell_parent(&ServiceToParent::Suspended(legacy));
+            log::exit(0)
+        }
+    }
+
+    /// Fails if the service must not go on.
+    fn proceed(&self) -> Result<(), Ended> {
+        let is_wanted = !self.state.must_yield && !self.state.is_exiting(Exit::Leave);
+        (is_wanted && self.state.status.grant.is_some()).ok_or(Ended)
+    }
+
+    /// Ends the service if a command has failed.
+    fn judge(
+        &mut self,
+        result: HookResult,
+        failure: fn(HookResult) -> Failure,
+    ) -> Result<(), Ended> {
+        self.proceed()?;
+        if result.is_failure() {
+            self.state.fail(failure(result));
+            return Err(Ended);
+        }
+        Ok(())
+    }
+
+    fn pause(&mut self, length: Duration) -> Result<(), Ended> {
+        let deadline = Instant::now() + length;
+        loop {
+            self.proceed()?;
+            self.suspend_if_asked();
+            if Instant::now() >= deadline {
+                return Ok(());
+            }
+            self.wait(Some(deadline));
+        }
+    }
+
+    fn wait(&mut self, deadline: Option<Instant>) {
+        self.state.wait(None, deadline);
+        self.killed
+            .retain_mut(|job| matches!(job.result(), Ok(None)));
+    }
+
+    /// Runs a command, and kills it at `deadline`.  A missing check counts as good.
+    fn run(&mut self, command: Command, deadline: Instant) -> HookResult {
+        let State {
+            service, status, ..
+        } = &self.state;
+        let line = match (command, &service.check) {
+            (Command::Start, _) => &service.start,
+            (Command::Stop, _) => &service.stop,
+            (Command::Check, Some(check)) => check,
+            (Command::Check, None) => return HookResult::Ok,
+        };
+        let vars = vec![
+            ("DFSD_NODE_NAME", self.state.node_name.clone()),
+            ("DFSD_SERVICE", service.name.clone()),
+            ("DFSD_SERVICE_FENCE", status.last_fence.to_string()),
+        ];
+        match self.shell.start(line, vars) {
+            Ok(job) => self.supervise(job, command, deadline),
+            Err(e) => {
+                log_warn!(e, "{}: sh", self.state.name);
+                HookResult::Error
+            }
+        }
+    }
+
+    /// Waits for a command.  Only a stop command goes on when the service must end.
+    fn supervise(&mut self, mut job: Job, command: Command, mut deadline: Instant) -> HookResult {
+        let result = loop {
+            match job.result() {
+                // What it has started in the background is the service.
+                Ok(Some(result)) => break Ok(result),
+                Ok(None) => {}
+                Err(_) => break Err(HookResult::Error),
+            }
+            let is_needless = command == Command::Check && self.state.exit.is_some();
+            if is_needless || command != Command::Stop && self.proceed().is_err() {
+                break Err(HookResult::Cancelled);
+            }
+            if let Some((_, since)) = self.state.exit {
+                deadline = deadline.min(since + COMMAND_GRACE);
+                if self.state.is_exiting(Exit::Suspend) && since.elapsed() >= COMMAND_GRACE {
+                    job.abandon();
+                    self.suspend_if_asked();
+                    return HookResult::Cancelled;
+                }
+            }
+            if Instant::now() >= deadline {
+                break Err(HookResult::TimedOut);
+            }
+            self.state.wait(job.output.fd(), Some(deadline));
+            job.output.read();
+        };
+        match result {
+            Ok(_) => job.release(),
+            Err(_) => {
+                job.kill();
+                self.killed.push(job);
+            }
+        }
+        result.unwrap_or_else(|result| result)
+    }
+}
