@@ -43,3 +43,13 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "hook {{ $labels.hook }} fails on {{ $labels.instance }}"}
+      - alert: DfsdServiceDown
+        expr: dfsd_service_running == 0 and dfsd_service_stopped == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations: {summary: "service {{ $labels.service }} runs nowhere"}
+      - alert: DfsdServiceWithoutStandby
+        expr: dfsd_service_standbys == 0 and dfsd_service_running == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "service {{ $labels.service }} has no standby"}
