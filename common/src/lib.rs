@@ -32,6 +32,7 @@
 //! | `mask`                | the bytes that the writeback of a mapping stores            |
 //! | `acl`                 | the encoding of POSIX ACLs                                  |
 //! | `transaction`         | conditions and changes that are committed together          |
+//! | `in_use`              | the directories that dfsctl must not change, and their users |
 //! | `snapshot`            | names, limits, inode numbers and listings of snapshots      |
 //! | `identity`            | the identity of a cluster                                   |
 //! | `rdev`                | device numbers on OpenBSD                                   |
@@ -76,6 +77,7 @@ pub mod histogram;
 pub mod hook;
 pub mod identity;
 pub mod imsg;
+pub mod in_use;
 pub mod load;
 pub mod lock;
 pub mod log;

@@ -43,6 +43,7 @@ use crate::fs::{
 };
 use crate::histogram::Latencies;
 use crate::imsg::message;
+use crate::in_use::InUse;
 use crate::load::{Query, Report, Traffic};
 use crate::lock::{LockInfo, LockKind, LockRange};
 use crate::mask::ByteMask;
@@ -475,6 +476,10 @@ pub enum FsOp {
     GetattrCurrent {
         ino: InodeNo,
     },
+    /// For dfsctl only.  Asks for the directories in use that are at, above or below these paths.
+    InUse {
+        paths: Vec<TreePath>,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -628,6 +633,8 @@ pub enum FsRep {
     DataOwner(Option<DataOwner>),
     /// Answers RemoteBytes.
     Mask(ByteMask),
+    /// Answers InUse.
+    InUse(Vec<InUse>),
 }
 
 message!(FusedToRaftd, 5, {

@@ -62,7 +62,8 @@ mv "$N/web" "$N/web.old" && mkdir "$N/web" && echo new >"$N/web/l" ||
 must_within "$LIMIT" reads "$M/web/l" new
 reads "$X/l" old || fail "moved to another directory: $(cat "$X/l")"
 if [ "$(uname -s)" = Linux ]; then
-	for path in "$X/l" "$M/web.old/l" /web.old/l "$M/link/l" "$X/../mnt/web.old/l"; do
+	dfsctl 1 lock "$X/l" true 2>/dev/null && fail "a lock through the mount of a renamed directory"
+	for path in "$M/web.old/l" /web.old/l "$M/link/l" "$X/../mnt/web.old/l"; do
 		for file in "$X/l" "$N/web.old/l"; do
 			dfsctl 1 lock -w 0 "$path" python3 -B -c '
 import fcntl, sys

@@ -86,6 +86,7 @@ impl FsOp {
             Checksums { ino, .. } | RemoteBytes { ino, .. } => read("read", ino, Applied),
             Readdir { ino, .. } => read("readdir", ino, Applied),
             ListTree { dir, .. } => read("readdir", dir, Tree),
+            InUse { .. } => read("lookup", ROOT, Tree),
             Statfs => read("statfs", ROOT, Tree),
             StatfsAt { ino } => read("statfs", ino, Tree),
             SnapshotQuotas { .. } => read("snapshot", ROOT, Tree),

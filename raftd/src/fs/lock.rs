@@ -50,6 +50,8 @@ use std::time::Duration;
 const COMMAND_LOCKS_SINCE: u16 = 17;
 /// Set in `LockOwner::mount` for a client that is not a mount.
 pub const LOCAL_IDS: u64 = 1 << 63;
+/// The `LockOwner::id` of a hook's lock.  That of dfsctl lock is its key.
+pub const HOOK_OWNER: u64 = 1;
 
 /// The kernel's lock owner, made unique across the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -284,6 +286,13 @@ fn inodes(v: &View<'_>, session: SessionId, mount: Option<u64>) -> MetaResult<BT
         None => keys(LOCK_MOUNT, &[session.0]),
     };
     let all = v.range(&[], &prefix)?;
+    all.map(|item| Ok(InodeNo(number(item?.0, 17)?))).collect()
+}
+
+/// The inodes on which those clients of the session that are not mounts hold or await locks.
+pub fn local_inodes(v: &View<'_>, session: SessionId) -> MetaResult<BTreeSet<InodeNo>> {
+    let first = keys(LOCK_MOUNT, &[session.0, LOCAL_IDS]);
+    let all = v.range(&first, &keys(LOCK_MOUNT, &[session.0]))?;
     all.map(|item| Ok(InodeNo(number(item?.0, 17)?))).collect()
 }
 

@@ -41,7 +41,7 @@
 //! | file data | `contents`, `data_queue`, `file`, `fallocate`, `extent`, `trim` |
 //! | space accounting | `superblock`, `capacity`, `file_limit`, `minfree`, `quota`, `overwrite`, `recount` |
 //! | snapshots | `snapshot` |
-//! | sessions and locks | `session`, `absence`, `lock`, `lock_limit` |
+//! | sessions and locks | `session`, `absence`, `lock`, `lock_limit`, `in_use` |
 //! | delegations | `delegation`, `revoked`, `inode_set`, `footprint` |
 //! | cluster membership | `member`, `node_name`, `token`, `rekey`, `replace`, `identity` |
 //! | offline repair | `fsck` |
@@ -69,6 +69,7 @@ pub mod file_limit;
 pub mod footprint;
 pub mod fsck;
 pub mod identity;
+pub mod in_use;
 pub mod inode;
 pub mod inode_set;
 pub mod lock;

@@ -28,6 +28,7 @@
 //! | `session`, `live`, `resume` | what survives a restart of raftd or fused |
 //! | `subtree` | the directory that a mount shows |
 //! | `dfsctl` | dfsctl as a client without a kernel; transactions |
+//! | `in_use` | the directories that dfsctl must not change |
 //! | `request`, `prospect` | routes each request, once this node may serve it; whether it waits for that |
 //! | `read`, `read_lease` | read-only requests; the lease that spares fused some of them |
 //! | `cache_lease` | names and permissions that a kernel may cache, and for how long |
@@ -73,6 +74,7 @@ mod file_handle;
 mod gates;
 mod group;
 mod guard_recalls;
+mod in_use;
 mod invalidate;
 mod known;
 mod latency;

@@ -214,6 +214,13 @@ impl Client {
                 });
             }
             FsOp::DirPath { ino } => self.serve_dir_path(id, ino),
+            FsOp::InUse { paths } => {
+                let client = self.clone();
+                spawn(async move {
+                    let index = client.applied();
+                    client.reply(id, index, client.find_in_use(id, &paths, deadline).await);
+                });
+            }
             FsOp::GetattrLeased { ino } | FsOp::GetattrGate { ino } => {
                 let is_gate = matches!(request.op, FsOp::GetattrGate { .. });
                 run_or_spawn(

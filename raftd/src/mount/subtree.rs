@@ -119,6 +119,19 @@ impl Mounts {
         Ok(choose_root(&self.store.meta().read(), conf, last)?.ino)
     }
 
+    /// Whether the mount `conf` shows a directory that is no longer at its configured path.
+    pub fn is_renamed(&self, conf: &Mount) -> OpResult<bool> {
+        let Some(root) = self.last_root(conf) else {
+            return Ok(false);
+        };
+        let view = self.store.meta().read();
+        match configured_directory(&view, conf) {
+            Ok(at_path) if at_path == root => Ok(false),
+            Ok(_) | Err(OpError::Fs(_)) => exists(&view, root),
+            Err(e) => Err(e),
+        }
+    }
+
     /// An alarm and its remedy for each mount that does not show a directory at its configured path,
     /// once `recovered` is set.
     pub fn subtree_alarms(&self) -> Vec<(String, String)> {

@@ -20,6 +20,7 @@ use super::status::SHOW_TIMEOUT;
 use crate::env::clock::timeout;
 use crate::session::commands::{self, Claim};
 use crate::session::locks::Requester;
+use crate::store::fs_error;
 use common::ctl::lock::{LockAction, LockRep, LockReq};
 use common::ctl::{CtlRep, CtlReq, CtlResult};
 use common::fs::FsError;
@@ -52,6 +53,20 @@ impl Control {
 
 fn refusal(error: FsError) -> CtlRep {
     CtlRep::Result(CtlResult::Lock(error))
+}
+
+/// Fails with `Stale` if `path` leads through a mount whose directory has been renamed.  On a node
+/// that has mounted since, the same path names another file, so its lock would exclude nothing.
+async fn check_mount(node: &Node, path: &Path) -> Result<(), FsError> {
+    let Some(mount) = node.mount_of(path) else {
+        return Ok(());
+    };
+    // A waiter that has outlasted a restart must not fail only because fused is slow to connect.
+    let _ = node.mounts.await_roots(std::slice::from_ref(&mount)).await;
+    if node.mounts.is_renamed(&mount).map_err(fs_error)? {
+        return Err(FsError::Stale);
+    }
+    Ok(())
 }
 
 struct LockClient<'a> {
@@ -118,6 +133,7 @@ impl LockClient<'_> {
             }
             None => {
                 let ino = self.node.resolve_current(path, SHOW_TIMEOUT).await?;
+                check_mount(self.node, path).await?;
                 let caller = Requester::command(self.claim.insert(commands.register(key)).locker);
                 let request = commands::request(key, pid);
                 mounts.lock(caller, ino, request, wait, done).await;
@@ -126,6 +142,8 @@ impl LockClient<'_> {
         };
         match ended.await.or(Err(FsError::Io))? {
             (_, Ok(fence)) => {
+                // The directory may have been renamed during the wait.
+                check_mount(self.node, path).await?;
                 mounts.wait_until_writes_visible(fence).await;
                 Ok(CtlRep::Locked(LockRep::Granted { fence, ino }))
             }

@@ -89,7 +89,7 @@ use crate::space::compaction::LogLimit;
 use crate::space::schedule::ScheduleStatus;
 use crate::store::fs_error;
 use crate::util::Mutex;
-use common::conf::{Conf, MountId};
+use common::conf::{Conf, Mount, MountId};
 use common::fs::{FsError, InodeNo};
 use common::msg::MountKey;
 use common::node_name::NodeNames;
@@ -194,15 +194,20 @@ impl Node {
         if path.components().any(|c| c == Component::ParentDir) {
             return Err(FsError::Invalid.into());
         }
-        let conf = self.conf();
-        let above = conf.mounts.iter().filter(|m| path.starts_with(&m.point));
-        Ok(match above.max_by_key(|m| m.point.components().count()) {
+        Ok(match self.mount_of(path) {
             Some(mount) => (
-                self.mounts.root(mount)?,
+                self.mounts.root(&mount)?,
                 path.strip_prefix(&mount.point).unwrap_or(path),
             ),
             None => (InodeNo::ROOT, path),
         })
+    }
+
+    /// The innermost mount of dfsd.conf whose mount point is at or above `path`.
+    fn mount_of(&self, path: &Path) -> Option<Mount> {
+        let all = self.conf().mounts.into_iter();
+        let above = all.filter(|m| path.starts_with(&m.point));
+        above.max_by_key(|m| m.point.components().count())
     }
 
     /// Resolves `path` once this node has applied every change acknowledged on any node, including

@@ -30,7 +30,7 @@ use super::lease::now;
 use super::locks::{LockDone, Locks, TICK};
 use crate::env::clock::tick;
 use crate::fs::inode;
-use crate::fs::lock::{self, Lock};
+use crate::fs::lock::{self, HOOK_OWNER, Lock};
 use crate::fs::op::LockRequest;
 use crate::fs::session::SessionRecord;
 use crate::util::Mutex;
@@ -49,8 +49,6 @@ use tokio::task::JoinHandle;
 
 /// How long an inherited waiter keeps its place without a client.
 const CLAIM_LIMIT: Duration = Duration::from_secs(5);
-/// The owner of a hook's lock.  That of dfsctl lock is its key.
-pub const HOOK_OWNER: u64 = 1;
 
 /// The request for the lock of a command.
 pub fn request(owner: u64, pid: u32) -> LockRequest {

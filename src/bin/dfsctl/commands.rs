@@ -187,7 +187,8 @@ List the commands, or describe one.  So does -h or --help after a command."),
         "read a pax archive from stdin", "
 Create the directory path from the archive on standard input,
 which may be compressed with gzip, zstd, xz or bzip2.
-  -f           accept a missing end marker, or an increment of another cluster
+  -f           accept a missing end marker, or an increment of another cluster,
+               and change a directory that is in use
   -i           apply an increment to the existing directory path
   -m           map owners by name instead of keeping their IDs
   -n           only verify the archive; this needs no path and no dfsd"),
@@ -200,10 +201,11 @@ List a directory, by default the root.
         Backup(mirror::main, Some(Audited::Mirror)), "update a copy in a local directory", "
 Make a local directory an exact copy of path, removing all other files from it.
   -f snapshot  copy from this snapshot instead of the present state"),
-    row("put [-vx] [-c version] [-m mode] [-o owner] path [file]", "c:m:o:vx", &[Path, File],
+    row("put [-fvx] [-c version] [-m mode] [-o owner] path [file]", "c:fm:o:vx", &[Path, File],
         Files(files::put, Some(Audited::Put)), "replace a file atomically", "
 Create or replace path atomically with a local file, or with standard input.
   -c version   only if path has this file version
+  -f           even in a directory that is in use
   -m mode      set this octal mode
   -o owner     set the owner: user, user:group or :group
   -v           print the new file version
@@ -213,15 +215,17 @@ Run the installed programs in place of the running ones, and apply all of
 dfsd.conf.  The mounts stay in place, with their open files."),
     row("revoke id | token", "", &[Word], Words(revoke), "make a join token invalid", "
 Make an unused join token invalid.  \"show tokens\" lists the IDs."),
-    row("rm [-c version] path", "c:", &[Path], Files(files::rm, Some(Audited::Rm)),
+    row("rm [-f] [-c version] path", "c:f", &[Path], Files(files::rm, Some(Audited::Rm)),
         "remove a file or empty directory", "
 Remove a file or an empty directory.
-  -c version   only if it has this file version"),
+  -c version   only if it has this file version
+  -f           even in a directory that is in use"),
     row("snapshot", "", &[], Next(SNAPSHOT), "", ""),
-    row("txn [script]", "", &[File], Files(files::txn, Some(Audited::Txn)),
+    row("txn [-f] [script]", "f", &[File], Files(files::txn, Some(Audited::Txn)),
         "change many paths atomically", "
 Test and change several paths at once, as the script or standard input says.
-Its statements are if, put, mkdir, rename and rm, and last of all commit."),
+Its statements are if, put, mkdir, rename and rm, and last of all commit.
+  -f           change even a directory that is in use"),
 ], &[
     row("minfree [-b bytes] [-i inodes]", "b:i:", &[], Options(minfree),
         "show or set the reserve for root", "
@@ -316,7 +320,7 @@ Restore path from a snapshot, in place or at the path to.  Both are paths in the
 replicated file system.  Unlike with cp(1), a directory to is replaced: files
 there that are not in the snapshot are removed.
   -d           if the snapshot does not have path, remove it
-  -f           restore even an SQLite database that is in use
+  -f           restore even a directory or an SQLite database that is in use
   -n           only list what would change"),
     row("take [-j] name", "j", &[Word], Words(|w| name(w).map(TakeSnapshot)),
         "take a snapshot of all files", "

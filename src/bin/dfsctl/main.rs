@@ -31,6 +31,7 @@
 //! | `files`          | get, put, ls, rm and txn                      |
 //! | `backup`         | export, import, mirror, diff and restore      |
 //! | `join`, `lock`   | waiting for a join; running a locked command  |
+//! | `own_locks`      | the locks under which this process runs       |
 //! | `recover`        | the question before a recovery, with its loss |
 //! | `restart`        | restarting a dfsd of this or another release  |
 //! | `health`         | the monitoring plugin                         |
@@ -57,6 +58,7 @@ mod join;
 mod json;
 mod lock;
 mod output;
+mod own_locks;
 mod parser;
 mod recover;
 mod resolve;

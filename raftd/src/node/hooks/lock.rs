@@ -17,6 +17,7 @@
 use super::Hook;
 use crate::env::clock::tick;
 use crate::env::task::spawn_blocking;
+use crate::fs::lock::HOOK_OWNER;
 use crate::node::Node;
 use crate::session::commands;
 use crate::session::locks::Requester;
@@ -84,7 +85,7 @@ impl<'a> HookLock<'a> {
             expired,
             fence: 0,
         };
-        let request = commands::request(commands::HOOK_OWNER, pid);
+        let request = commands::request(HOOK_OWNER, pid);
         let (tx, granted) = oneshot::channel();
         let done = Box::new(move |_, result| {
             let _ = tx.send(result);

@@ -15,10 +15,9 @@
 //! The problems of hooks, for dfsctl health.
 
 use super::Hook;
-use crate::fs::lock::{self, Lock};
+use crate::fs::lock::{self, HOOK_OWNER, Lock};
 use crate::fs::session;
 use crate::node::Node;
-use crate::session::commands::HOOK_OWNER;
 use common::ctl::health::CtlProblem;
 use common::ctl::health::Severity::{Notice, Warning};
 use common::ctl::hook::{CtlHook, HookState};

@@ -45,7 +45,9 @@ use super::Target;
 use super::diff::{Pair, Step, Walk, quotas};
 use super::tree::{Node, Tree};
 use crate::client::restrict;
+use crate::confirm::advise;
 use crate::files::escape;
+use crate::files::in_use::Guard;
 use crate::files::plan::UserPath;
 use crate::files::quote::for_shell;
 use crate::files::report::{Failure, Outcome};
@@ -117,6 +119,11 @@ pub fn main(args: Args, target: &Target) -> Outcome {
     // A mistake is found before it costs a snapshot.
     let place = job.find_destination(&mut session, &Tree::live())?;
     let mut decider = Decider::default();
+    let guard = Guard::new([&job.to], args.has('f'));
+    match guard.check(&mut session) {
+        Err(Failure::Error(text)) if args.has('n') => advise(text),
+        checked => checked?,
+    }
     if args.has('n') {
         job.list(&mut session, &mut decider, &place)?;
     }
@@ -139,6 +146,8 @@ pub fn main(args: Args, target: &Target) -> Outcome {
     choices.early = std::mem::take(&mut order.early);
     drop(plan);
     restrict("stdio");
+    // The plan and the confirmation may have taken any time.
+    guard.check(&mut session)?;
 
     let before = take_undo_snapshot(&mut session, "restore")?;
     let place = job.find_destination(&mut session, &before)?;

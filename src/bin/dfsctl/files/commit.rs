@@ -17,6 +17,7 @@
 //! Until the transaction is sent, a failure leaves the file system unchanged: raftd frees the
 //! staged files when the socket closes.  After that, only the reply tells what has happened.
 
+use super::in_use::Guard;
 use super::plan::{Action, Item, Plan, Source};
 use super::report::{Failure, Outcome, Progress};
 use super::session::{Answer, Session, unexpected_reply};
@@ -32,12 +33,14 @@ use std::io::Read;
 const UNACCEPTED_MAX: usize = 2;
 
 /// Uploads the files of `plan` and commits all its steps in one transaction.  Returns the versions
-/// of the files that were put, in the order of the steps.
-pub fn commit(session: &mut Session, plan: &Plan) -> Outcome<Vec<Version>> {
+/// of the files that were put, in the order of the steps.  `is_forced` lets it change directories
+/// that are in use.
+pub fn commit(session: &mut Session, plan: &Plan, is_forced: bool) -> Outcome<Vec<Version>> {
     let mut transaction = translate(session, plan)?;
     let mut upload = Upload {
         session,
         plan,
+        guard: Guard::new(transaction.steps.iter().flat_map(Step::paths), is_forced),
         writes: HashMap::new(),
         unaccepted: HashSet::new(),
         failed: None,
@@ -51,6 +54,7 @@ pub fn commit(session: &mut Session, plan: &Plan) -> Outcome<Vec<Version>> {
             versions.push(*staged);
         }
     }
+    upload.check_in_use()?;
     upload.finish(transaction).map(|()| versions)
 }
 
@@ -123,6 +127,7 @@ fn check_once<T>(
 struct Upload<'a> {
     session: &'a mut Session,
     plan: &'a Plan,
+    guard: Guard,
     /// The writes that have no result yet, each with its step.
     writes: HashMap<ReqId, &'a Item<Action>>,
     unaccepted: HashSet<ReqId>,
@@ -193,9 +198,19 @@ impl<'a> Upload<'a> {
         }
     }
 
-    /// Fails if the transaction would fail now: on these conditions or, if its only step is `item`,
-    /// because that has no directory.
+    /// Fails if a step would change a directory that is in use.
+    fn check_in_use(&mut self) -> Outcome {
+        let Some(id) = self.guard.ask(self.session)? else {
+            return Ok(());
+        };
+        let answer = self.wait(id)?;
+        self.guard.judge(self.session, &answer)
+    }
+
+    /// Fails if the transaction would fail now: on a directory in use, on these conditions or, if
+    /// its only step is `item`, because that has no directory.
     fn check_before_upload(&mut self, item: &Item<Action>, conditions: Vec<Condition>) -> Outcome {
+        self.check_in_use()?;
         if !conditions.is_empty() {
             let steps = Vec::new();
             match self.finish(Transaction { conditions, steps }) {
@@ -240,6 +255,16 @@ impl<'a> Upload<'a> {
         Ok(answer)
     }
 
+    /// Receives answers until request `id` has its result.
+    fn wait(&mut self, id: ReqId) -> Outcome<Answer> {
+        loop {
+            let answer = self.receive()?;
+            if answer.id == id && answer.result.is_some() {
+                return Ok(answer);
+            }
+        }
+    }
+
     /// Commits the transaction.  It is sent without waiting for the results of the writes, so that
     /// it can share a commit with the last ones.  It fails if one of them has.
     fn finish(&mut self, transaction: Transaction) -> Outcome {
@@ -247,13 +272,8 @@ impl<'a> Upload<'a> {
         let id = self
             .session
             .send(FsOp::Transaction(transaction), Vec::new())?;
-        let result = loop {
-            let answer = self.receive().map_err(Failure::in_doubt)?;
-            if let Some(result) = answer.result.filter(|_| answer.id == id) {
-                break result;
-            }
-        };
-        let failure = match result {
+        let answer = self.wait(id).map_err(Failure::in_doubt)?;
+        let failure = match answer.result.ok_or_else(unexpected_reply)? {
             Ok(FsRep::Done) => return Ok(()),
             Ok(FsRep::Aborted(abort)) => self.explain(abort).unwrap_or_else(unexpected_reply),
             // These are raised before the transaction is proposed.

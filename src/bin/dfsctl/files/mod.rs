@@ -18,6 +18,7 @@
 //! | ------------------ | --------------------------------------------------- |
 //! | `get`, `ls`        | reading a file; listing directories                 |
 //! | `commit`           | uploading files and committing a transaction        |
+//! | `in_use`           | refusing to change a directory that is in use       |
 //! | `script`           | the language of txn                                 |
 //! | `plan`             | a transaction as the user has given it, and its values |
 //! | `quote`            | file names as text, for messages and for a shell    |
@@ -27,6 +28,7 @@
 
 mod commit;
 mod get;
+pub mod in_use;
 mod ls;
 pub mod plan;
 pub mod quote;
@@ -96,7 +98,8 @@ pub fn put(args: Args, socket: &Path, _as_json: bool) -> Outcome {
     };
     let mut access = plan::default_access();
     let mut expect = None;
-    let mut is_verbose = false;
+    let is_verbose = args.has('v');
+    let is_forced = args.has('f');
     for (option, value) in args.options {
         let value = value.to_string_lossy();
         match option {
@@ -105,7 +108,7 @@ pub fn put(args: Args, socket: &Path, _as_json: bool) -> Outcome {
             'x' => expect = Some(Expect::Absent),
             'm' => access.mode = Some(plan::mode(&value)?),
             'o' => (access.uid, access.gid) = plan::owner(&value)?,
-            _ => is_verbose = true,
+            _ => {}
         }
     }
     let plan = Plan::single(
@@ -113,7 +116,7 @@ pub fn put(args: Args, socket: &Path, _as_json: bool) -> Outcome {
         expect,
         Action::Put(source, access),
     );
-    let versions = commit::commit(&mut attach(socket, "stdio rpath")?, &plan)?;
+    let versions = commit::commit(&mut attach(socket, "stdio rpath")?, &plan, is_forced)?;
     for version in versions.iter().filter(|_| is_verbose) {
         // The change is committed, so this must not affect the exit status.
         if let Err(e) = writeln!(io::stdout(), "{version}") {
@@ -123,9 +126,10 @@ pub fn put(args: Args, socket: &Path, _as_json: bool) -> Outcome {
     Ok(())
 }
 
-/// Runs dfsctl rm.  With its only option, -c, the file must have the given version.
+/// Runs dfsctl rm.  With -c, the file must have the given version.
 pub fn rm(args: Args, socket: &Path, _as_json: bool) -> Outcome {
-    let (path, expect) = match (args.operands.as_slice(), args.options.as_slice()) {
+    let versions = Vec::from_iter(args.options.iter().filter(|(option, _)| *option == 'c'));
+    let (path, expect) = match (args.operands.as_slice(), versions.as_slice()) {
         ([path], []) => (path, None),
         ([path], [(_, version)]) => (path, Some(plan::version(&version.to_string_lossy())?)),
         _ => return Err(Failure::Usage),
@@ -133,7 +137,7 @@ pub fn rm(args: Args, socket: &Path, _as_json: bool) -> Outcome {
     let path = UserPath::from_os(path)?;
     let expect = expect.map(Expect::Version);
     let plan = Plan::single(path, expect, Action::Remove);
-    commit::commit(&mut attach(socket, "stdio")?, &plan).map(drop)
+    commit::commit(&mut attach(socket, "stdio")?, &plan, args.has('f')).map(drop)
 }
 
 /// Runs dfsctl txn, which commits a script from a file or stdin as one transaction.
@@ -146,5 +150,5 @@ pub fn txn(args: Args, socket: &Path, _as_json: bool) -> Outcome {
     };
     let plan = script::read(&source)?;
     crate::audit::note(&plan.summary());
-    commit::commit(&mut attach(socket, "stdio rpath")?, &plan).map(drop)
+    commit::commit(&mut attach(socket, "stdio rpath")?, &plan, args.has('f')).map(drop)
 }

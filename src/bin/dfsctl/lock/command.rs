@@ -19,6 +19,7 @@ use super::exit::{EX_OSERR, EX_SOFTWARE, Failure, fail};
 use super::guard::STOP_LIMIT;
 use super::terminal::Group;
 use crate::client::restrict;
+use crate::own_locks::OwnLocks;
 use common::proc::{self, Pid};
 use common::sys::poll::{self, PollFlags};
 use common::sys::process::job;
@@ -29,12 +30,10 @@ use std::io::{self, Write};
 use std::net::Shutdown;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::os::unix::process::{CommandExt, ExitStatusExt, parent_id};
 use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
-/// The environment variable that passes the fencing token to the command.
-const FENCE: &str = "DFSD_LOCK_FENCE";
 /// How often a job checks for the terminal: a shell brings it to the foreground without a signal.
 const TERMINAL_POLL: Duration = Duration::from_millis(200);
 
@@ -116,7 +115,8 @@ impl Runner {
         // The exec gives caught signals their default action, even if the caller ignores them.
         let _signals = catch_signals()?;
         let mut command = Command::new(name);
-        command.args(args).env(FENCE, fence.to_string());
+        command.args(args);
+        OwnLocks::from_env().pass_to(&mut command, fence, parent_id());
         if self.group.is_own() {
             command.process_group(0);
         }

@@ -43,5 +43,10 @@ pub fn refusal(path: impl Display, result: CtlResult) -> Failure {
         CtlResult::Lock(FsError::NotFound | FsError::NotDir | FsError::NameTooLong) => EX_NOINPUT,
         _ => EX_UNAVAILABLE,
     };
+    if result == CtlResult::Lock(FsError::Stale) {
+        let text = "it has been removed, or the directory of its mount has been renamed: \
+                    see dfsctl health";
+        return fail(code, path)(text);
+    }
     fail(code, path)(result)
 }

@@ -33,6 +33,7 @@ use crate::backup::restore::{set_hold, take_undo_snapshot, undo_command};
 use crate::backup::tree::Tree;
 use crate::backup::writer::{Handle, Writer};
 use crate::confirm;
+use crate::files::in_use::Guard;
 use crate::files::plan::UserPath;
 use crate::files::report::{Failure, Outcome, Progress};
 use crate::files::session::{Session, unexpected_reply};
@@ -67,6 +68,8 @@ pub fn import(
     if !checked.is_dir() {
         return Err(writer.failure(FsError::NotDir));
     }
+    let guard = Guard::new([&full], is_forced);
+    guard.check(session)?;
     let (staged, impact) = stage(session, writer, path, checked.ino, is_forced)?;
     let check_base = |session: &mut Session| {
         let top = Tree::live().get(session, &full)?;
@@ -98,6 +101,8 @@ pub fn import(
             top = check_base(session)?;
         }
     }
+    // Reading the archive may have taken any time too.
+    guard.check(session)?;
 
     let snapshot = take_undo_snapshot(session, "import")?;
     let old_top = snapshot.get(session, &full)?;

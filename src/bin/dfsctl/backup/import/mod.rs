@@ -120,7 +120,7 @@ pub fn main(args: Args, target: &Target) -> Outcome {
         _ => {
             drop_privileges();
             let archive = open_stdin(&path, is_forced, owners)?;
-            full::import(&mut session, &mut writer, &path, archive)?
+            full::import(&mut session, &mut writer, &path, archive, is_forced)?
         }
     };
     report(format_args!("{path}: imported"), omissions)
