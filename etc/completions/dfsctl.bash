@@ -29,9 +29,9 @@ _dfsctl_row() {
 	dfsctl-import) options='fimnIy' operands=(Path) ;;
 	dfsctl-ls) options='lR' operands=(Path) ;;
 	dfsctl-mirror) options='f:' operands=(Path Directory) ;;
-	dfsctl-put) options='c:m:o:vx' operands=(Path File) ;;
+	dfsctl-put) options='c:fm:o:vx' operands=(Path File) ;;
 	dfsctl-revoke) options='' operands=(Word) ;;
-	dfsctl-rm) options='c:' operands=(Path) ;;
+	dfsctl-rm) options='c:f' operands=(Path) ;;
 	dfsctl-snapshot) options='' commands='diff drop every restore take hold release' ;;
 	dfsctl-snapshot-diff) options='' operands=(Word Word Path) ;;
 	dfsctl-snapshot-drop) options='' operands=(Word) ;;
@@ -40,7 +40,7 @@ _dfsctl_row() {
 	dfsctl-snapshot-take) options='j' operands=(Word) ;;
 	dfsctl-snapshot-hold) options='' operands=(Word) ;;
 	dfsctl-snapshot-release) options='Iy' operands=(Word) ;;
-	dfsctl-txn) options='' operands=(File) ;;
+	dfsctl-txn) options='f' operands=(File) ;;
 	dfsctl-minfree) options='b:i:' operands=() ;;
 	dfsctl-top) options='jn:o:w:' operands=() ;;
 # END rows

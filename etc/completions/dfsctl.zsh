@@ -111,7 +111,7 @@ _dfsctl_command() {
 		:file:_files) ;;
 	dfsctl-health) specs=('-p[add performance data to the first line]'
 		'-t+[wait this long for raftd instead of 4.5 seconds]:seconds: ') ;;
-	dfsctl-import) specs=('-f[accept a missing end marker, or an increment of another cluster]'
+	dfsctl-import) specs=('-f[even with no end marker, another cluster or a directory in use]'
 		'-i[apply an increment to the existing directory path]'
 		'-m[map owners by name instead of keeping their IDs]'
 		'-n[only verify the archive; this needs no path and no dfsd]'
@@ -124,6 +124,7 @@ _dfsctl_command() {
 	dfsctl-mirror) specs=('-f+[copy from this snapshot instead of the present state]:snapshot: '
 		:file:_files ':directory:_files -/') ;;
 	dfsctl-put) specs=('-c+[only if path has this file version]:version: '
+		'-f[even in a directory that is in use]'
 		'-m+[set this octal mode]:mode: '
 		'-o+[set the owner\: user, user\:group or \:group]:owner: '
 		'-v[print the new file version]'
@@ -131,6 +132,7 @@ _dfsctl_command() {
 		:file:_files :file:_files) ;;
 	dfsctl-revoke) specs=(':argument: ') ;;
 	dfsctl-rm) specs=('-c+[only if it has this file version]:version: '
+		'-f[even in a directory that is in use]'
 		:file:_files) ;;
 	dfsctl-snapshot) subcommands=('diff:list what has changed'
 		'drop:remove a snapshot'
@@ -145,7 +147,7 @@ _dfsctl_command() {
 		'-y[do not ask, even with -I]'
 		':argument: ' ':argument: ' ':argument: ' ':argument: ' ':argument: ') ;;
 	dfsctl-snapshot-restore) specs=('-d[if the snapshot does not have path, remove it]'
-		'-f[restore even an SQLite database that is in use]'
+		'-f[restore even a directory or an SQLite database that is in use]'
 		'-n[only list what would change]'
 		'-I[ask before destroying anything]'
 		'-y[do not ask, even with -I]'
@@ -156,7 +158,8 @@ _dfsctl_command() {
 	dfsctl-snapshot-release) specs=('-I[ask before destroying anything]'
 		'-y[do not ask, even with -I]'
 		':argument: ') ;;
-	dfsctl-txn) specs=(:file:_files) ;;
+	dfsctl-txn) specs=('-f[change even a directory that is in use]'
+		:file:_files) ;;
 	dfsctl-minfree) specs=('-b+[reserve this much space, such as 500M; 0 is none]:bytes: '
 		'-i+[reserve this many inodes; 0 is none]:inodes: ') ;;
 	dfsctl-top) specs=('-j[report once, as JSON]'

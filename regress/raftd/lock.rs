@@ -20,13 +20,15 @@ use crate::dir::Dir;
 use LockKind::{Exclusive, Shared};
 use bytes::Bytes;
 use common::fs::*;
+use common::in_use::User;
 use common::lock::{LockKind, LockRange};
+use common::transaction::TreePath;
 use raftd::fs::apply::{apply, init};
 use raftd::fs::lock::{self, InodeLocks, LockOwner};
 use raftd::fs::lock_limit::{INODE_MAX, LOCKS_MAX};
 use raftd::fs::op::{Command, LockRequest, Op, Origin, PermCheck, WriteAt};
 use raftd::fs::payload::Payload;
-use raftd::fs::{Change, Effects, Outcome, Reply, Verdict};
+use raftd::fs::{Change, Effects, Outcome, Reply, Verdict, in_use};
 use raftd::meta::Meta;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -586,6 +588,38 @@ fn lapsed() -> Tree {
     let session = t.sessions[1].0;
     t.free(Op::LapseLease { session }).0.unwrap();
     t
+}
+
+#[test]
+fn only_a_running_dfsctl_lock_puts_a_directory_in_use() {
+    let mut t = Tree::new();
+    t.free(Op::SetClusterVersion(19)).0.unwrap();
+    t.files = vec![InodeNo::ROOT];
+    let users = |t: &Tree| {
+        let found = in_use::overlapping(&t.meta.read(), &[TreePath("/a".into())]).unwrap();
+        Vec::from_iter(found.into_iter().map(|it| it.user))
+    };
+    let user = |node, pid, fence| {
+        let node = NodeId(node);
+        [User::Lock { node, pid, fence }]
+    };
+    let range = LockRange::WHOLE_AND_FLOCK;
+    for who in [A, (0, lock::LOCAL_IDS, lock::HOOK_OWNER)] {
+        t.locks(who, 0, range, Exclusive);
+        assert_eq!(users(&t), []);
+        t.unlock(who, 0, range);
+    }
+    t.locks((0, lock::LOCAL_IDS, 7), 0, range, Exclusive);
+    let fence = t.index;
+    t.waits((1, lock::LOCAL_IDS + 1, 8), 0, range, Exclusive);
+    assert_eq!(users(&t), user(1, 107, fence));
+    // The directory stays in use through a failover, but not after the last node has failed.
+    let session = t.sessions[0].0;
+    t.free(Op::LapseLease { session }).0.unwrap();
+    assert_eq!(users(&t), user(2, 108, t.index));
+    let session = t.sessions[1].0;
+    t.free(Op::LapseLease { session }).0.unwrap();
+    assert_eq!(users(&t), []);
 }
 
 /// Whether the session can create a file.

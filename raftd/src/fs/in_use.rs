@@ -45,13 +45,12 @@ pub fn overlapping(v: &View<'_>, paths: &[TreePath]) -> MetaResult<Vec<InUse>> {
 fn locked(v: &View<'_>) -> MetaResult<Vec<(InodeNo, User)>> {
     let mut users = Vec::new();
     for (session, record) in session::sessions(v)? {
-        // The commands of a lapsed session have ended, but a waiter is about to start another.
-        let is_lapsed = lock::is_lapsed(v, session)?;
+        // The commands of a lapsed session have ended.
+        if lock::is_lapsed(v, session)? {
+            continue;
+        }
         for ino in lock::local_inodes(v, session)? {
             let locks = lock::get(v, ino)?;
-            if is_lapsed && locks.waiting.is_empty() {
-                continue;
-            }
             for held in locks.held.iter().filter(|it| it.owner.session == session) {
                 if held.is_for_command() && held.owner.id != lock::HOOK_OWNER {
                     let user = User::Lock {

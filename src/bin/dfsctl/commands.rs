@@ -187,8 +187,7 @@ List the commands, or describe one.  So does -h or --help after a command."),
         "read a pax archive from stdin", "
 Create the directory path from the archive on standard input,
 which may be compressed with gzip, zstd, xz or bzip2.
-  -f           accept a missing end marker, or an increment of another cluster,
-               and change a directory that is in use
+  -f           even with no end marker, another cluster or a directory in use
   -i           apply an increment to the existing directory path
   -m           map owners by name instead of keeping their IDs
   -n           only verify the archive; this needs no path and no dfsd"),
