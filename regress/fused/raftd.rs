@@ -186,6 +186,7 @@ fn name_of(op: &FsOp) -> &'static str {
         | FsOp::ListTree { .. }
         | FsOp::SnapshotQuotas { .. }
         | FsOp::Backup(_)
+        | FsOp::InUse { .. }
         | FsOp::SetQuota { .. } => panic!("only dfsctl sends {op:?}"),
     }
 }
@@ -1793,6 +1794,7 @@ impl State {
             | FsOp::ListTree { .. }
             | FsOp::SnapshotQuotas { .. }
             | FsOp::Backup(_)
+            | FsOp::InUse { .. }
             | FsOp::SetQuota { .. } => return Err(FsError::NoPermission),
         })
     }
