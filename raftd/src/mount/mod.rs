@@ -27,6 +27,7 @@
 //! | `channel`, `client` | the sockets to one fused; dispatch, replies, inode numbers |
 //! | `session`, `live`, `resume` | what survives a restart of raftd or fused |
 //! | `subtree` | the directory that a mount shows |
+//! | `volume` | the mount of a service |
 //! | `dfsctl` | dfsctl as a client without a kernel; transactions |
 //! | `in_use` | the directories that dfsctl must not change |
 //! | `request`, `prospect` | routes each request, once this node may serve it; whether it waits for that |
@@ -97,6 +98,7 @@ mod siblings;
 mod slow_log;
 pub mod snapshot;
 pub mod subtree;
+mod volume;
 mod waiting;
 mod write;
 mod writeback;
@@ -106,6 +108,7 @@ use self::mapping_conflicts::MappingConflicts;
 use self::prospect::Prospect;
 use crate::env::clock::Instant;
 use crate::env::task::spawn;
+use crate::fs::service::ServiceNo;
 use crate::meta::View;
 use crate::peer::wire::Progress;
 use crate::raft::pacing::poll::ANSWER_WITHIN;
@@ -142,7 +145,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
 use waiting::Unanswered;
 use write::Mutation;
@@ -233,6 +236,8 @@ pub struct Client {
     /// Keeps a lock request behind an unlock that waits for the backlog.
     lock_order: tokio::sync::Mutex<()>,
     pub conf: Mount,
+    /// For the volume of a service: its number, from the first mutation on.
+    service: OnceLock<ServiceNo>,
     /// For a dfsctl: counts it against their limit.
     slot: Option<OwnedSemaphorePermit>,
     control: Arc<Channel>,
@@ -456,6 +461,7 @@ impl Mounts {
             id: client_id,
             lock_order: tokio::sync::Mutex::default(),
             conf,
+            service: OnceLock::new(),
             slot,
             control,
             bulk,
