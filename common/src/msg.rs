@@ -375,6 +375,9 @@ pub enum FsOp {
         range: LockRange,
         kind: LockKind,
         wait: bool,
+        /// A directory in which the kernel has the file, by which raftd refuses locks in the volume
+        /// of a service.  None for a lock that is allowed there.
+        dir: Option<InodeNo>,
     },
     /// Takes effect after the writes that precede it on its channel.
     Unlock {

@@ -70,6 +70,8 @@ struct ServiceProcess {
     shell: Shell,
     /// Commands that were killed and have not exited.  One may wait for the volume.
     killed: Vec<Job>,
+    /// The log messages for the output of the last check.  Only a bad check that counts is logged.
+    check_output: Vec<String>,
 }
 
 /// Receives the service from the parent, and runs it whenever this node holds it.
@@ -99,11 +101,11 @@ pub fn main() -> ! {
     // rpath: the mount point.  inet, mcast: finding and announcing the addresses.
     let promises = "stdio rpath recvfd proc exec inet mcast";
     pledge(promises).unwrap_or_else(|e| fatal!(e, "pledge"));
-    let killed = Vec::new();
     ServiceProcess {
         state,
         shell,
-        killed,
+        killed: Vec::new(),
+        check_output: Vec::new(),
     }
     .serve(legacy)
 }
@@ -191,8 +193,9 @@ impl ServiceProcess {
     /// Checks a service that is starting, until that succeeds or `deadline` has passed.
     fn await_good_check(&mut self, deadline: Instant) -> Result<(), Ended> {
         loop {
-            let result = self.run(Command::Check, deadline.min(self.check_deadline()));
+            let result = self.run(Command::Check, self.check_deadline());
             if result == HookResult::Ok || Instant::now() + START_POLL >= deadline {
+                self.log_if_bad(result);
                 self.judge(result, Failure::Check)?;
                 self.state.set_phase(Phase::Running);
                 log_info!("{}: running", self.state.name);
@@ -209,11 +212,20 @@ impl ServiceProcess {
             self.pause(self.state.service.interval)?;
             let result = self.run(Command::Check, self.check_deadline());
             bad = if result.is_failure() { bad + 1 } else { 0 };
+            self.log_if_bad(result);
             if bad == BAD_CHECKS {
                 self.judge(result, Failure::Check)?;
-            } else if bad > 0 {
-                log_warnx!("{}: bad check: {result}", self.state.name);
             }
+        }
+    }
+
+    /// Logs the last check with its output, if it was bad.
+    fn log_if_bad(&self, result: HookResult) {
+        if result.is_failure() {
+            self.check_output
+                .iter()
+                .for_each(|line| log_info!("{line}"));
+            log_warnx!("{}: bad check: {result}", self.state.name);
         }
     }
 
@@ -332,6 +344,9 @@ impl ServiceProcess {
 
     /// Waits for a command.  Only a stop command goes on when the service must end.
     fn supervise(&mut self, mut job: Job, command: Command, mut deadline: Instant) -> HookResult {
+        if command == Command::Check {
+            job.output.hold();
+        }
         let result = loop {
             match job.result() {
                 // What it has started in the background is the service.
@@ -357,6 +372,9 @@ impl ServiceProcess {
             self.state.wait(job.output.fd(), Some(deadline));
             job.output.read();
         };
+        if command == Command::Check {
+            self.check_output = job.output.take_held();
+        }
         match result {
             Ok(_) => job.release(),
             Err(_) => {

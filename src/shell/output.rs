@@ -34,6 +34,8 @@ pub struct Output {
     lines: usize,
     /// Bytes beyond the limits.
     dropped: u64,
+    /// The messages for the log, while they are held back.
+    held: Option<Vec<String>>,
 }
 
 impl Output {
@@ -44,7 +46,20 @@ impl Output {
             line: Vec::new(),
             lines: 0,
             dropped: 0,
+            held: None,
         }
+    }
+
+    /// Logs nothing from now on, but keeps the lines for `take_held`.
+    pub fn hold(&mut self) {
+        self.held = Some(Vec::new());
+    }
+
+    /// The log messages for what the command has written since `hold`.
+    pub fn take_held(&mut self) -> Vec<String> {
+        self.read();
+        self.log_line();
+        self.held.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     pub fn fd(&self) -> Option<BorrowedFd<'_>> {
@@ -80,7 +95,11 @@ impl Output {
     fn log_line(&mut self) {
         if !self.line.is_empty() {
             let text = String::from_utf8_lossy(&self.line);
-            log_info!("{}: output: {text}", self.name);
+            let message = format!("{}: output: {text}", self.name);
+            match &mut self.held {
+                Some(held) => held.push(message),
+                None => log_info!("{message}"),
+            }
             self.line.clear();
             self.lines += 1;
         }
@@ -90,7 +109,7 @@ impl Output {
     pub fn finish(&mut self) {
         self.read();
         self.log_line();
-        if self.dropped > 0 {
+        if self.dropped > 0 && self.held.is_none() {
             let name = &self.name;
             let bytes = self.dropped;
             log_warnx!("{name}: too much output: {bytes} bytes not logged");

@@ -31,7 +31,7 @@
 use super::effects::Change;
 use super::error::{OpError, OpResult};
 use super::execution::Execution;
-use super::{dirent, inode, lock, session};
+use super::{dirent, inode, lock, session, superblock};
 use crate::meta::schema::{DRAINED, SERVICE, key};
 use crate::meta::{MetaError, MetaResult, View};
 use common::conf::{PATH_MAX, is_cluster_name};
@@ -131,6 +131,12 @@ impl ServiceRecord {
         self.holder.is_some_and(is_it)
     }
 
+    /// The directory in which others get no locks: from a claim until the service has stopped.
+    pub fn reserved_dir(&self) -> Option<MountRoot> {
+        self.dir
+            .filter(|_| self.holder.is_some() || !self.follows_path)
+    }
+
     fn forget_failures(&mut self) {
         self.candidates.values_mut().for_each(|it| it.failures = 0);
     }
@@ -211,7 +217,7 @@ impl ServiceTable {
         subtree: &[u8],
     ) -> OpResult<MountRoot> {
         let dir = directory(v, record, subtree)?;
-        let inodes = super::superblock::load(v)?.used_inodes;
+        let inodes = superblock::load(v)?.used_inodes;
         let others = self.services.values().filter(|it| it.name != record.name);
         for other in others.filter(|it| it.holder.is_some()) {
             if let Some(other) = existing(v, other.dir)?
@@ -236,6 +242,22 @@ pub(super) fn is_held_by(v: &View<'_>, number: ServiceNo, node: NodeId) -> MetaR
     let decoded = postcard::take_from_bytes::<Option<Holder>>(value);
     let (holder, _) = decoded.map_err(|_| MetaError::Corrupt("service"))?;
     Ok(holder.is_some_and(|holder| holder.node == node))
+}
+
+/// The name of the service that has reserved `dir`, or a directory above it.
+pub fn owner_of(v: &View<'_>, dir: InodeNo) -> MetaResult<Option<String>> {
+    for record in ServiceTable::load(v)?.services.into_values() {
+        let Some(top) = existing(v, record.reserved_dir())? else {
+            continue;
+        };
+        match dirent::is_within(v, dir, top.ino, superblock::load(v)?.used_inodes) {
+            Ok(true) => return Ok(Some(record.name)),
+            // It may have been removed.
+            Ok(false) | Err(OpError::Fs(_)) => {}
+            Err(OpError::Meta(e)) => return Err(e),
+        }
+    }
+    Ok(None)
 }
 
 /// The directory of a service's volume.  A service keeps the one that it has had, wherever that is

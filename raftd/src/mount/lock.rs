@@ -118,8 +118,10 @@ impl Client {
                     range,
                     kind,
                     wait,
+                    dir,
                 } => {
                     let ino = self.to_global_ino(ino)?;
+                    dir.map_or(Ok(()), |dir| self.check_not_in_volume(dir))?;
                     let request = LockRequest {
                         owner,
                         pid,

@@ -13,14 +13,15 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! The mount of a service.  It shows the service's directory, and marks its proposals, so that apply
-//! refuses them once this node has lost the service (fs/service.rs).
+//! refuses them once this node has lost the service (fs/service.rs).  Its locks are local, so other
+//! mounts get none on its files.
 
 use super::{Client, FsResult};
 use crate::fs::OpResult;
 use crate::fs::service::{self, ServiceRecord, ServiceTable};
 use crate::meta::View;
 use crate::store::fs_error;
-use common::fs::{FsError, MountRoot};
+use common::fs::{FsError, InodeNo, MountRoot};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
@@ -42,5 +43,14 @@ impl Client {
             self.service.get_or_init(|| number);
         }
         Ok(())
+    }
+
+    /// Refuses a lock on a file in the mount's directory `dir`, if that belongs to a service.
+    pub(super) fn check_not_in_volume(&self, dir: InodeNo) -> FsResult<()> {
+        let dir = self.to_global_ino(dir)?;
+        let owner = service::owner_of(&self.mounts.store.meta().read(), dir);
+        owner
+            .map_err(fs_error)?
+            .map_or(Ok(()), |_| Err(FsError::NoLocks))
     }
 }

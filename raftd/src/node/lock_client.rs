@@ -18,6 +18,7 @@ use super::Node;
 use super::control::{Control, CtlClient, Served};
 use super::status::SHOW_TIMEOUT;
 use crate::env::clock::timeout;
+use crate::fs::service;
 use crate::session::commands::{self, Claim};
 use crate::session::locks::Requester;
 use crate::store::fs_error;
@@ -65,6 +66,19 @@ async fn check_mount(node: &Node, path: &Path) -> Result<(), FsError> {
     let _ = node.mounts.await_roots(std::slice::from_ref(&mount)).await;
     if node.mounts.is_renamed(&mount).map_err(fs_error)? {
         return Err(FsError::Stale);
+    }
+    Ok(())
+}
+
+/// Fails with `NoPermission` if `path` belongs to a service, whose own locks are local to its volume.
+fn check_not_in_volume(node: &Node, path: &Path) -> Result<(), FsError> {
+    // One of the two is a directory.
+    let inodes = [Some(path), path.parent()].into_iter().flatten();
+    for ino in inodes.filter_map(|path| node.resolve(path).ok()) {
+        let owner = service::owner_of(&node.consensus.store.meta().read(), ino);
+        owner
+            .map_err(fs_error)?
+            .map_or(Ok(()), |_| Err(FsError::NoPermission))?;
     }
     Ok(())
 }
@@ -144,6 +158,8 @@ impl LockClient<'_> {
             (_, Ok(fence)) => {
                 // The directory may have been renamed during the wait.
                 check_mount(self.node, path).await?;
+                // Only now is it certain whether a claim of the service has come first.
+                check_not_in_volume(self.node, path)?;
                 mounts.wait_until_writes_visible(fence).await;
                 Ok(CtlRep::Locked(LockRep::Granted { fence, ino }))
             }

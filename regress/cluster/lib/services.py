@@ -41,7 +41,7 @@ while [ -e $1.hangs ]; do sleep 0.05; done
 case $1 in
 start) touch up ;;
 stop) rm -f up ;;
-check) test -e up ;;
+check) echo checked && test -e up ;;
 esac
 """.encode())
 
@@ -78,7 +78,7 @@ def shown(node, name="db"):
     return next((service for service in services if service["name"] == name), {})
 
 
-def shows(node, name="db", **want):
+def shows(node, name="db", /, **want):
     """Waits until the node shows the service with these values, and returns all of them."""
     seen = {}
 

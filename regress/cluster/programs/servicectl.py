@@ -16,8 +16,8 @@
 the remedies that health prints for it."""
 
 # setup: [ "$(uname -s)" = Linux ] || skip "needs Linux"
-# setup: private_programs
 # cluster_up 3
+# setup: private_programs
 
 import errno
 import fcntl
@@ -27,7 +27,7 @@ import subprocess
 from advice import advice, healthy, problems, refusal, remedy, shell
 from files import command, does
 from nodes import CLUSTER, A, check, eventually, fails, get, put, same, write
-from restarts import Worker, ctl, kill_fused, kill_raftd, make_leader, resync, upgrade
+from restarts import Worker, ctl, kill_fused, kill_raftd, logged, make_leader, resync, upgrade
 from services import block, configure, events, is_mounted, shown, shows, told, volume, write_conf
 from tars import member, tar
 
@@ -99,6 +99,7 @@ for step in (
 writer.finish()
 runs_on(2, fence=first["fence"], standbys=[3, 1])
 same(events(), [("start", 2)])
+same(logged(2, "output: checked"), 0)
 
 # Its holder cannot drop the block, or change the mount.
 for text in ("", own_block(2, subtree="/other")):
@@ -168,6 +169,7 @@ with told("start.fails", 3):
     os.unlink(f"{CLUSTER}/n2/up")
     record = runs_on(1, failures=2)
 same((record["last_failure"]["node"], record["last_failure"]["what"]), (3, "start failed: exit 3"))
+same(logged(2, "output: checked"), 3)
 reported("warning", "service db: has failed on node 2, 3")
 with told("start.fails", 1, 2, 3):
     check("start failed: exit 3" in refusal(1, "service", "move", "db", 2))

@@ -112,7 +112,7 @@ for mount in MOUNTS:
     fails(errno.ENOLCK, try_lock, f"{mount}/db/sub/file")
     try_lock(f"{mount}/outside")
 for path in ("/db", "/db/sub/file"):
-    advice(refusal(2, "lock", path, "true"), "belongs to a service: first run dfsctl service stop {}")
+    advice(refusal(2, "lock", path, "true"), "belongs to a service: see dfsctl show services")
 does(2, "service", "stop", "db")
 try_lock(f"{B}/db/sub/file")
 does(2, "lock", "/db", "true")

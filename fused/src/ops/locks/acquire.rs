@@ -213,6 +213,7 @@ impl Ops {
             range: call.lock_in.range,
             kind: call.lock_in.kind,
             wait,
+            dir: lock(&self.state).names.directory_of(ino),
         };
         let deadline = if wait {
             Instant::now() + NO_TIMEOUT

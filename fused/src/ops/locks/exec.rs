@@ -57,6 +57,7 @@ impl Ops {
             range: LockRange::EXEC,
             kind: LockKind::Shared,
             wait: false,
+            dir: None,
         };
         let done = move |ops: &Ops, response: Response<'_>| {
             let mut state = lock(&ops.state);

@@ -348,6 +348,7 @@ impl Ops {
             range,
             kind,
             wait,
+            dir: None,
         };
         let send = move |ops: &Ops| {
             let cred = ops.opener_cred(fh);

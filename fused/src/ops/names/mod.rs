@@ -91,6 +91,11 @@ impl Names {
         self.dentries.names(ino)
     }
 
+    /// The directory of one of those names.
+    pub fn directory_of(&self, ino: InodeNo) -> Option<InodeNo> {
+        self.names_of(ino).next().map(|(dir, _)| *dir)
+    }
+
     /// The inode with which a LOOKUP of `at` by dfsd's lookup process is answered: the one that the
     /// kernel has under that name, or the directory being moved to that temporary name.  None if
     /// raftd must be asked.

@@ -16,6 +16,7 @@
 //! status of the service process, and takes one step to make them agree.  So a new raftd goes on
 //! where the last one has stopped.
 
+use super::directory::obstacle;
 use super::lease::now;
 use super::process::Process;
 use crate::env::clock::{Instant, sleep, tick};
@@ -41,7 +42,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// After running for this long, a service is stable.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause after a proposal that has failed.
+/// The pause after a proposal that has failed, or an obstacle.  It is shorter than a turn.
 const RETRY: Duration = Duration::from_secs(1);
 
 struct Candidate<'a> {
@@ -156,18 +157,9 @@ impl Candidate<'_> {
                 }
             }
             (None, None) => {
-                let since = free_since.unwrap_or_else(Instant::now);
-                let Some((record, delay)) =
-                    record.and_then(|it| Some((it, self.delay(table, it)?)))
-                else {
-                    return;
-                };
-                self.free_since = Some(since);
-                let is_settled = self
-                    .enrolled_at
-                    .is_none_or(|at| at.elapsed() >= ENROLL_PAUSE);
-                if since.elapsed() >= delay && (is_settled || record.target.is_some()) {
-                    self.claim(offer.subtree).await;
+                if let Some(record) = record {
+                    self.consider(table, record, offer.subtree, free_since)
+                        .await;
                 }
             }
         }
@@ -233,21 +225,47 @@ impl Candidate<'_> {
         Some(TURN * rank as u32 + backoff)
     }
 
-    /// Claims the service, unless apply would refuse that for its directory.
-    async fn claim(&mut self, subtree: Vec<u8>) {
-        // The changes of an earlier volume would pass for those of the new one.
-        self.node.mounts.await_finished(self.mount.id).await;
+    /// Claims a free service when it is this node's turn.  `free_since` is from the last round.
+    async fn consider(
+        &mut self,
+        table: &ServiceTable,
+        record: &ServiceRecord,
+        subtree: Vec<u8>,
+        free_since: Option<Instant>,
+    ) {
+        let Some(delay) = self.delay(table, record) else {
+            return;
+        };
+        // The turns begin only when the way is clear, so the best standby is the first to see that.
+        if !self.is_clear(subtree).await {
+            return sleep(RETRY).await;
+        }
+        let since = *self
+            .free_since
+            .insert(free_since.unwrap_or_else(Instant::now));
+        let is_settled = self
+            .enrolled_at
+            .is_none_or(|at| at.elapsed() >= ENROLL_PAUSE);
+        if since.elapsed() >= delay && (is_settled || record.target.is_some()) {
+            self.claim().await;
+        }
+    }
+
+    /// Whether the service's directory has no obstacle.
+    async fn is_clear(&self, subtree: Vec<u8>) -> bool {
         let node = self.node.clone();
         let name = self.rule.name.clone();
-        let is_claimable = spawn_blocking(move || {
+        let found = spawn_blocking(move || {
             let table = node.services.table();
-            let v = node.consensus.store.meta().read();
-            let record = table.find(&name);
-            record.is_some_and(|(_, record)| table.claimable(&v, record, &subtree).is_ok())
+            let (_, record) = table.find(&name)?;
+            obstacle(node.consensus.store.meta(), &table, record, &subtree).ok()
         });
-        if !is_claimable.await.unwrap_or(false) {
-            return;
-        }
+        matches!(found.await, Ok(Some(None)))
+    }
+
+    async fn claim(&mut self) {
+        // The changes of an earlier volume would pass for those of the new one.
+        self.node.mounts.await_finished(self.mount.id).await;
         let lease = self.rule.lease;
         let until = now() + lease;
         if self.commit(ServiceOp::Claim { lease }).await {

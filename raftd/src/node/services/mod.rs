@@ -23,6 +23,7 @@
 //! | --- | --- |
 //! | `process` | the channel to a service process |
 //! | `candidate` | enrolls this node, and claims and releases a service for it |
+//! | `directory` | what keeps a node from claiming the directory of a service |
 //! | `lease` | renews the lease of a holder with the voters, and the voters' record of that |
 //! | `expiry` | on the leader, ends the grants whose leases have ended |
 //! | `command` | dfsctl service and dfsctl drain |
@@ -30,6 +31,7 @@
 
 mod candidate;
 mod command;
+mod directory;
 mod expiry;
 mod lease;
 mod process;

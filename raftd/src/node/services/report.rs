@@ -15,11 +15,11 @@
 //! The services for dfsctl show services, health and show metrics.  Every node knows all of them, so
 //! only the node that is asked looks for problems.
 
+use super::directory::{Obstacle, obstacle};
 use crate::env::clock::Instant;
 use crate::env::task::spawn_blocking;
 use crate::fs::service::{self, ServiceRecord, ServiceTable};
-use crate::fs::{OpError, lock};
-use crate::meta::{MetaResult, View};
+use crate::meta::{Meta, MetaResult, View};
 use crate::node::Node;
 use crate::node::prometheus::Exposition;
 use crate::node::report::REPORT_TIMEOUT;
@@ -160,7 +160,7 @@ impl Node {
     /// May block on the metadata.
     fn find_service_problems(&self) -> MetaResult<Vec<CtlProblem>> {
         let table = self.services.table();
-        let v = self.consensus.store.meta().read();
+        let meta = self.consensus.store.meta();
         let mut problems = Vec::new();
         for record in table.services.values() {
             let name = &record.name;
@@ -173,7 +173,7 @@ impl Node {
             let failure = failure_problem(record, &standbys);
             match record.holder {
                 None if failure.as_ref().is_some_and(|it| it.severity == Critical) => {}
-                None => problems.extend(waiting_problem(&v, &table, record, &standbys)?),
+                None => problems.extend(waiting_problem(meta, &table, record, &standbys)?),
                 Some(_) if standbys.is_empty() => {
                     let remedy = standby_remedy(&table, record);
                     problems.push(problem(Warning, name, "has no standby", remedy));
@@ -181,7 +181,7 @@ impl Node {
                 Some(_) => {}
             }
             problems.extend(failure);
-            problems.extend(path_problem(&v, record)?);
+            problems.extend(path_problem(&meta.read(), record)?);
         }
         Ok(problems)
     }
@@ -230,7 +230,7 @@ fn failure_problem(record: &ServiceRecord, standbys: &[NodeId]) -> Option<CtlPro
 
 /// The problem of a service that no node holds.  None if a standby is about to claim it.
 fn waiting_problem(
-    v: &View<'_>,
+    meta: &Meta,
     table: &ServiceTable,
     record: &ServiceRecord,
     standbys: &[NodeId],
@@ -243,35 +243,32 @@ fn waiting_problem(
             remedy,
         )))
     };
-    let offers = standbys
+    let mut first = None;
+    for candidate in standbys
         .iter()
-        .filter_map(|node| record.candidates.get(node));
-    let paths = Vec::from_iter(offers.map(|it| &it.offer.subtree));
-    let Some(path) = paths.first() else {
-        return nowhere("no node is ready", &standby_remedy(table, record));
-    };
-    if paths
-        .iter()
-        .any(|path| table.claimable(v, record, path).is_ok())
+        .filter_map(|node| record.candidates.get(node))
     {
-        return Ok(None);
+        let path = &candidate.offer.subtree;
+        let Some(found) = obstacle(meta, table, record, path)? else {
+            return Ok(None);
+        };
+        first.get_or_insert((found, String::from_utf8_lossy(path)));
     }
-    let shown = String::from_utf8_lossy(path);
-    match service::directory(v, record, path) {
-        Err(OpError::Meta(e)) => Err(e),
-        Err(OpError::Fs(_)) => nowhere(
-            &format!("no directory is at {shown}"),
+    match first {
+        None => nowhere("no node is ready", &standby_remedy(table, record)),
+        Some((Obstacle::Missing, path)) => nowhere(
+            &format!("no directory is at {path}"),
             &format!(
                 "create it through a mount, or with dfsctl import {}",
-                shell_word(&shown)
+                shell_word(&path)
             ),
         ),
-        Ok(dir) if !lock::get(v, dir.ino)?.held.is_empty() => nowhere(
-            &format!("{shown} is locked"),
-            "end the dfsctl lock that holds it: see dfsctl show locks",
+        Some((Obstacle::Locked, path)) => nowhere(
+            &format!("a program has a lock in {path}"),
+            "end the program that holds the lock: see dfsctl show locks",
         ),
-        Ok(_) => nowhere(
-            &format!("{shown} overlaps the directory of another service"),
+        Some((Obstacle::Shared, path)) => nowhere(
+            &format!("{path} overlaps the directory of another service"),
             "give each service a subtree of its own in dfsd.conf",
         ),
     }

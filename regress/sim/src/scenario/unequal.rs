@@ -197,6 +197,7 @@ impl<'a> Unequal<'a> {
             range: LockRange::WHOLE,
             kind: LockKind::Exclusive,
             wait: false,
+            dir: None,
         };
         call(mount, op).is_ok()
     }

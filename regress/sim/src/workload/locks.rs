@@ -149,6 +149,7 @@ impl Caller<'_> {
             range: self.workload.mix.lock_range,
             kind,
             wait: wait.is_some(),
+            dir: None,
         });
         let reply = wait.and_then(|limit| {
             self.wait_for(limit, |tick| pending.poll(tick)).or_else(|| {

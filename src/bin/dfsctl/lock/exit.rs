@@ -43,10 +43,12 @@ pub fn refusal(path: impl Display, result: CtlResult) -> Failure {
         CtlResult::Lock(FsError::NotFound | FsError::NotDir | FsError::NameTooLong) => EX_NOINPUT,
         _ => EX_UNAVAILABLE,
     };
-    if result == CtlResult::Lock(FsError::Stale) {
-        let text = "it has been removed, or the directory of its mount has been renamed: \
-                    see dfsctl health";
-        return fail(code, path)(text);
-    }
-    fail(code, path)(result)
+    let text = match result {
+        CtlResult::Lock(FsError::Stale) => {
+            "it has been removed, or the directory of its mount has been renamed: see dfsctl health"
+        }
+        CtlResult::Lock(FsError::NoPermission) => "belongs to a service: see dfsctl show services",
+        _ => return fail(code, path)(result),
+    };
+    fail(code, path)(text)
 }

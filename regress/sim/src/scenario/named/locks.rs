@@ -51,6 +51,7 @@ pub fn lock(mount: &Arc<Client>, ino: InodeNo, wait: bool) -> Reply {
         range: RANGE,
         kind: KIND,
         wait,
+        dir: None,
     };
     call_mount(mount, op)
 }

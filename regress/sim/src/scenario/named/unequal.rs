@@ -122,6 +122,7 @@ fn unlock_behind_repeated_writes() {
         range: LockRange::WHOLE,
         kind: LockKind::Exclusive,
         wait: false,
+        dir: None,
     };
     call_mount(&holder, lock.clone()).expect("lock");
 

@@ -72,6 +72,7 @@ impl Staging {
             range: LockRange::WHOLE,
             kind: LockKind::Exclusive,
             wait: false,
+            dir: None,
         };
         writer.call(lock)?.map_err(|e| match e {
             FsError::WouldBlock => writer.failure("another import to this path is running"),
