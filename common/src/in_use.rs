@@ -25,7 +25,8 @@ pub const IN_USE_MAX: usize = 1024;
 pub struct InUse {
     /// The number of that path, counted from 0.
     pub path: u32,
-    pub dir: InodeNo,
+    /// None if it does not exist yet, and its user will start as soon as it does.
+    pub dir: Option<InodeNo>,
     pub user: User,
 }
 
@@ -34,4 +35,9 @@ pub struct InUse {
 pub enum User {
     /// The command of the dfsctl lock that has the process ID `pid` on `node`.
     Lock { node: NodeId, pid: u32, fence: u64 },
+    /// A service that is not stopped, or whose holder has yet to finish stopping it.
+    Service {
+        name: String,
+        holder: Option<NodeId>,
+    },
 }

@@ -16,33 +16,72 @@
 //! those that they would disturb.  Apply does not depend on the answer.
 
 use super::inode::{self, Contents};
-use super::{dirent, lock, session};
+use super::service::{self, ServiceTable};
+use super::{OpError, dirent, lock, session};
 use crate::meta::{MetaError, MetaResult, View};
 use common::fs::InodeNo;
 use common::in_use::{IN_USE_MAX, InUse, User};
 use common::transaction::TreePath;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// A directory that is in use.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Directory {
+    Existing(InodeNo),
+    /// Its user waits for it to appear at this path.
+    Awaited(TreePath),
+}
+
 /// The directories in use that are at, above or below one of `paths`, up to `IN_USE_MAX`.
 pub fn overlapping(v: &View<'_>, paths: &[TreePath]) -> MetaResult<Vec<InUse>> {
-    let users = locked(v)?;
+    let mut users = of_services(v)?;
+    users.extend(of_locks(v)?);
     if users.is_empty() {
         return Ok(Vec::new());
     }
     let reach = Reach::of(v, paths)?;
     let mut found = Vec::new();
-    for (dir, user) in users {
-        if let Some(path) = reach.path_that_overlaps(v, dir)? {
-            found.push(InUse { path, dir, user });
-        }
+    for (directory, user) in users {
+        let (dir, path) = match directory {
+            Directory::Existing(dir) => (Some(dir), reach.path_that_overlaps(v, dir)?),
+            Directory::Awaited(at) => {
+                let overlaps = |path: &TreePath| path.names().zip(at.names()).all(|(a, b)| a == b);
+                (None, paths.iter().position(overlaps).map(|it| it as u32))
+            }
+        };
+        found.extend(path.map(|path| InUse { path, dir, user }));
     }
     found.truncate(IN_USE_MAX);
     Ok(found)
 }
 
+/// The directory that the holder of each service has and, unless the service is stopped, those that
+/// its candidates would get.  A service therefore keeps its directory in use while it moves.
+fn of_services(v: &View<'_>) -> MetaResult<Vec<(Directory, User)>> {
+    let mut users = Vec::new();
+    for record in ServiceTable::load(v)?.services.values() {
+        let holder = record.holder.map(|it| it.node);
+        let held = service::existing(v, holder.and(record.dir))?;
+        let mut dirs = BTreeSet::from_iter(held.map(|dir| Directory::Existing(dir.ino)));
+        for candidate in record.candidates.values().filter(|_| !record.is_stopped) {
+            let subtree = &candidate.offer.subtree;
+            dirs.insert(match service::directory(v, record, subtree) {
+                Ok(dir) => Directory::Existing(dir.ino),
+                Err(OpError::Fs(_)) => Directory::Awaited(TreePath(subtree.clone())),
+                Err(OpError::Meta(e)) => return Err(e),
+            });
+        }
+        for dir in dirs {
+            let name = record.name.clone();
+            users.push((dir, User::Service { name, holder }));
+        }
+    }
+    Ok(users)
+}
+
 /// The inodes on which dfsctl lock runs a command.  The lock of a hook does not count, because
 /// its node keeps it between the runs.
-fn locked(v: &View<'_>) -> MetaResult<Vec<(InodeNo, User)>> {
+fn of_locks(v: &View<'_>) -> MetaResult<Vec<(Directory, User)>> {
     let mut users = Vec::new();
     for (session, record) in session::sessions(v)? {
         // The commands of a lapsed session have ended.
@@ -58,7 +97,7 @@ fn locked(v: &View<'_>) -> MetaResult<Vec<(InodeNo, User)>> {
                         pid: held.pid,
                         fence: held.index,
                     };
-                    users.push((ino, user));
+                    users.push((Directory::Existing(ino), user));
                 }
             }
         }

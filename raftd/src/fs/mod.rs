@@ -41,8 +41,8 @@
 //! | file data | `contents`, `data_queue`, `file`, `fallocate`, `extent`, `trim` |
 //! | space accounting | `superblock`, `capacity`, `file_limit`, `minfree`, `quota`, `overwrite`, `recount` |
 //! | snapshots | `snapshot` |
-//! | sessions and locks | `session`, `absence`, `lock`, `lock_limit`, `in_use` |
-//! | services | `service` |
+//! | sessions and locks | `session`, `absence`, `lock`, `lock_limit` |
+//! | services; directories in use | `service`, `in_use` |
 //! | delegations | `delegation`, `revoked`, `inode_set`, `footprint` |
 //! | cluster membership | `member`, `node_name`, `token`, `rekey`, `replace`, `identity` |
 //! | offline repair | `fsck` |

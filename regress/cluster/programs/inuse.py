@@ -22,10 +22,12 @@ import contextlib
 import json
 import os
 import shlex
+import shutil
 import subprocess
 
 from advice import advice, refusal, shell
 from files import attempt, command, does, listing, refuses
+from machines import configure
 from nodes import CLUSTER, A, B, check, eventually, get, put, same, there
 
 VOLUME = f"{CLUSTER}/vol"
@@ -187,3 +189,66 @@ check(waiter.returncode == 69 and RENAMED.encode() in said and not there(f"{B}/r
 does(2, "lock", "/top/old", "true")
 does(1, "txn", data=b"rename /top/old /top/app exchange\ncommit\n")
 does(2, "lock", VOLUME, "true")
+
+
+def state_of_service():
+    services = json.loads(does(1, "-j", "show", "services"))["services"]
+    return services and services[0]["state"]
+
+
+# A service is the other user of a directory.  Its stop command waits while `gate` exists.
+gate = f"{CLUSTER}/gate"
+reset()
+os.mkdir(f"{CLUSTER}/service")
+configure(
+    2,
+    'service "app" {',
+    f'mount "{CLUSTER}/service" subtree "/top/app"',
+    'start "true"',
+    f'stop "while [ -e {gate} ]; do sleep 0.1; done"',
+    "}",
+)
+does(2, "reload")
+eventually(lambda: state_of_service() == "running", "not running")
+RUNNING = "/top/app is in use by service app on node 2"
+all_refuse(RUNNING)
+refuses(1, RUNNING, 1, "lock", "/top/app", *command(1, "put", "/top/app/new"))
+does(1, "put", "/top/apple/file")
+does(1, "put", "-f", "/top/app/forced")
+
+# It counts until its stop command has ended.
+put(gate, b"")
+with start(1, "service", "stop", "app") as stopping:
+    eventually(lambda: state_of_service() == "stopping", "not stopping")
+    refuses(1, RUNNING, 1, "snapshot", "restore", "base", "/top")
+    os.unlink(gate)
+same(stopping.returncode, 0)
+reset()
+
+# It counts while it has no node, as between two holders.
+does(1, "drain", "2")
+with start(1, "service", "start", "app"):
+    eventually(lambda: state_of_service() == "waiting", "not waiting")
+    refuses(1, "in use by service app: ", 1, "snapshot", "restore", "next", "/top/app")
+
+    # It would start as soon as a restore had created its directory.  An import is atomic.
+    shutil.rmtree(f"{A}/top/app")
+    for path in "/top", "/top/app", "/top/app/data":
+        refuses(1, "service app would start before", 1, "snapshot", "restore", "next", path)
+    does(1, "snapshot", "restore", "next", "/top/apple")
+    does(1, "import", "/top/app", data=archive)
+    refuses(1, "in use by service app: ", 1, "put", "/top/app/new")
+    does(1, "undrain", "2")
+eventually(lambda: state_of_service() == "running", "not running")
+
+# It keeps its directory under a new name.
+os.rename(f"{A}/top/app", f"{A}/top/renamed")
+restore = ("snapshot", "restore", "next", "/top")
+_, reason, name = advice(
+    refusal(1, *restore), "{}: {}: nothing has changed: run dfsctl service stop {}, or add -f"
+)
+same(reason, "/top: /top/renamed is in use by service app on node 2")
+shell(1, f"dfsctl service stop {name}")
+does(1, *restore)
+does(1, "service", "start", "app")
+same(get(f"{CLUSTER}/service/data/rows"), b"next")

@@ -47,7 +47,7 @@ use super::tree::{Node, Tree};
 use crate::client::restrict;
 use crate::confirm::advise;
 use crate::files::escape;
-use crate::files::in_use::Guard;
+use crate::files::in_use::{Guard, Pace};
 use crate::files::plan::UserPath;
 use crate::files::quote::for_shell;
 use crate::files::report::{Failure, Outcome};
@@ -119,7 +119,7 @@ pub fn main(args: Args, target: &Target) -> Outcome {
     // A mistake is found before it costs a snapshot.
     let place = job.find_destination(&mut session, &Tree::live())?;
     let mut decider = Decider::default();
-    let guard = Guard::new([&job.to], args.has('f'));
+    let guard = Guard::new([&job.to], Pace::Gradual, args.has('f'));
     match guard.check(&mut session) {
         Err(Failure::Error(text)) if args.has('n') => advise(text),
         checked => checked?,

@@ -17,7 +17,7 @@
 //! Until the transaction is sent, a failure leaves the file system unchanged: raftd frees the
 //! staged files when the socket closes.  After that, only the reply tells what has happened.
 
-use super::in_use::Guard;
+use super::in_use::{Guard, Pace};
 use super::plan::{Action, Item, Plan, Source};
 use super::report::{Failure, Outcome, Progress};
 use super::session::{Answer, Session, unexpected_reply};
@@ -37,10 +37,11 @@ const UNACCEPTED_MAX: usize = 2;
 /// that are in use.
 pub fn commit(session: &mut Session, plan: &Plan, is_forced: bool) -> Outcome<Vec<Version>> {
     let mut transaction = translate(session, plan)?;
+    let changed = transaction.steps.iter().flat_map(Step::paths);
     let mut upload = Upload {
         session,
         plan,
-        guard: Guard::new(transaction.steps.iter().flat_map(Step::paths), is_forced),
+        guard: Guard::new(changed, Pace::Atomic, is_forced),
         writes: HashMap::new(),
         unaccepted: HashSet::new(),
         failed: None,

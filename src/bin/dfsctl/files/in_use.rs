@@ -23,7 +23,7 @@ use super::quote::for_shell;
 use super::report::{Failure, Outcome};
 use super::session::{Answer, Session, unexpected_reply};
 use crate::own_locks::OwnLocks;
-use common::fs::ReqId;
+use common::fs::{InodeNo, ReqId};
 use common::in_use::{InUse, User};
 use common::msg::{FsOp, FsRep};
 use common::transaction::TreePath;
@@ -32,13 +32,27 @@ use common::transaction::TreePath;
 pub struct Guard {
     /// Empty if the command is forced.
     paths: Vec<TreePath>,
+    pace: Pace,
+}
+
+/// How the changes of a command become visible.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Pace {
+    /// A new directory appears complete, so it may be one that a service waits for.
+    Atomic,
+    /// Such a service would start on a part of its files.
+    Gradual,
 }
 
 impl Guard {
     /// With `is_forced`, which is the option -f, every check passes.
-    pub fn new<'p>(paths: impl IntoIterator<Item = &'p TreePath>, is_forced: bool) -> Guard {
+    pub fn new<'p>(
+        paths: impl IntoIterator<Item = &'p TreePath>,
+        pace: Pace,
+        is_forced: bool,
+    ) -> Guard {
         let paths = paths.into_iter().filter(|_| !is_forced).cloned().collect();
-        Guard { paths }
+        Guard { paths, pace }
     }
 
     /// Fails if one of the paths overlaps a directory that is in use, except by the caller.
@@ -66,10 +80,11 @@ impl Guard {
             return Err(unexpected_reply());
         };
         let own = OwnLocks::from_env();
-        let is_foreign = |it: &&InUse| match it.user {
+        let objects = |it: &&InUse| match it.user {
             User::Lock { pid, fence, .. } => !own.contains(fence, pid),
+            User::Service { .. } => it.dir.is_some() || self.pace == Pace::Gradual,
         };
-        match found.iter().find(is_foreign) {
+        match found.iter().find(objects) {
             Some(in_use) => Err(Failure::Error(self.refusal(session, in_use)?)),
             None => Ok(()),
         }
@@ -78,21 +93,41 @@ impl Guard {
     /// The message that names the directory, its user and the remedy.
     fn refusal(&self, session: &mut Session, in_use: &InUse) -> Outcome<String> {
         let path = self.paths.get(in_use.path as usize);
-        let path = &path.ok_or_else(unexpected_reply)?.0;
-        let dir = match session.call(FsOp::DirPath { ino: in_use.dir })? {
-            Ok(FsRep::Target(below)) => [b"/", &below[..]].concat(),
-            // Its path is too long, or it has just been removed.
-            _ => format!("inode {}", in_use.dir).into_bytes(),
-        };
-        let word = for_shell(&dir);
-        let path = escape(path);
-        let dir = escape(&dir);
-        Ok(match &in_use.user {
-            User::Lock { node, pid, .. } => format!(
-                "{path}: {dir} is in use by dfsctl lock, process {pid} on node {node}: \
-                 nothing has changed: stop that command on all nodes, \
-                 run this one under dfsctl lock {word}, or add -f"
-            ),
+        let path = escape(&path.ok_or_else(unexpected_reply)?.0);
+        Ok(match (&in_use.user, in_use.dir) {
+            (User::Lock { node, pid, .. }, Some(dir)) => {
+                let dir = path_of(session, dir)?;
+                let word = for_shell(&dir);
+                let dir = escape(&dir);
+                format!(
+                    "{path}: {dir} is in use by dfsctl lock, process {pid} on node {node}: \
+                     nothing has changed: stop that command on all nodes, \
+                     run this one under dfsctl lock {word}, or add -f"
+                )
+            }
+            (User::Lock { .. }, None) => return Err(unexpected_reply()),
+            (User::Service { name, holder }, dir) => {
+                let state = match dir {
+                    Some(dir) => {
+                        let dir = escape(&path_of(session, dir)?);
+                        let on = holder.map_or(String::new(), |node| format!(" on node {node}"));
+                        format!("{dir} is in use by service {name}{on}")
+                    }
+                    None => format!("service {name} would start before its directory is complete"),
+                };
+                format!(
+                    "{path}: {state}: nothing has changed: run dfsctl service stop {name}, or add -f"
+                )
+            }
         })
     }
+}
+
+/// The path of the directory, or else its inode number.
+fn path_of(session: &mut Session, ino: InodeNo) -> Outcome<Vec<u8>> {
+    Ok(match session.call(FsOp::DirPath { ino })? {
+        Ok(FsRep::Target(below)) => [b"/", &below[..]].concat(),
+        // Its path is too long, or it has just been removed.
+        _ => format!("inode {ino}").into_bytes(),
+    })
 }

@@ -22,7 +22,7 @@ use super::resolver::Resolver;
 use super::staging::{self, Staging};
 use super::{origin, quota};
 use crate::backup::writer::{Entries, Handle, Writer};
-use crate::files::in_use::Guard;
+use crate::files::in_use::{Guard, Pace};
 use crate::files::plan::UserPath;
 use crate::files::report::{Failure, Outcome};
 use crate::files::session::Session;
@@ -51,7 +51,7 @@ pub fn import(
     let parent = parent.map_err(|failure| failure.at(path))?.ino;
     let staging_name = staging::name_for(name);
     check_vacant(writer, parent, name, &staging_name)?;
-    Guard::new([&full], is_forced).check(session)?;
+    Guard::new([&full], Pace::Atomic, is_forced).check(session)?;
 
     let staging = Staging::open(writer, parent, staging_name)?;
     let built = build(writer, &staging, &mut archive, name);

@@ -33,7 +33,7 @@ use crate::backup::restore::{set_hold, take_undo_snapshot, undo_command};
 use crate::backup::tree::Tree;
 use crate::backup::writer::{Handle, Writer};
 use crate::confirm;
-use crate::files::in_use::Guard;
+use crate::files::in_use::{Guard, Pace};
 use crate::files::plan::UserPath;
 use crate::files::report::{Failure, Outcome, Progress};
 use crate::files::session::{Session, unexpected_reply};
@@ -68,7 +68,7 @@ pub fn import(
     if !checked.is_dir() {
         return Err(writer.failure(FsError::NotDir));
     }
-    let guard = Guard::new([&full], is_forced);
+    let guard = Guard::new([&full], Pace::Gradual, is_forced);
     guard.check(session)?;
     let (staged, impact) = stage(session, writer, path, checked.ino, is_forced)?;
     let check_base = |session: &mut Session| {
