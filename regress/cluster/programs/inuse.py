@@ -204,6 +204,8 @@ configure(
     2,
     'service "app" {',
     f'mount "{CLUSTER}/service" subtree "/top/app"',
+    # A busy machine pauses for seconds.
+    "lease 20",
     'start "true"',
     f'stop "while [ -e {gate} ]; do sleep 0.1; done"',
     "}",
