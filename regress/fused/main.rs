@@ -149,6 +149,7 @@ impl Default for Options {
             dirty: false,
             async_append: false,
             wait: false,
+            service: None,
         }
     }
 }

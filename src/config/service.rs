@@ -26,6 +26,11 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
+/// The longest timeout.  The end of the lease ends the calls on a volume.  An error before that would
+/// reach a service that goes on running, and some take it for a missing file.
+const VOLUME_TIMEOUT: Duration = Duration::from_secs(*conf::TIMEOUT_RANGE.end());
+const _: () = assert!(2 * service::LEASE_MAX.as_secs() < VOLUME_TIMEOUT.as_secs());
+
 #[derive(Default)]
 struct Options {
     name: String,
@@ -85,6 +90,7 @@ fn mount(p: &mut Parser, options: &mut Options, at: &Location) -> Parsed<()> {
     mount.auto = false;
     mount.local_lock = true;
     mount.wait = true;
+    mount.timeout = VOLUME_TIMEOUT;
     if p.take_word("subtree") {
         mount.subtree = p.directory("subtree", at)?;
     }
@@ -98,6 +104,7 @@ fn mount(p: &mut Parser, options: &mut Options, at: &Location) -> Parsed<()> {
         ("local lock no", !mount.local_lock),
         ("snapshots", mount.snapshots.is_some()),
         ("subtree /", mount.subtree == Path::new("/")),
+        ("timeout", mount.timeout != VOLUME_TIMEOUT),
         ("wait no", !mount.wait),
     ] {
         if is_set {

@@ -60,6 +60,8 @@ enum Command {
     Start,
     Check,
     Stop,
+    /// The check, for a service that should have stopped.
+    Probe,
 }
 
 /// The service is to be stopped, or its grant has ended.
@@ -72,6 +74,8 @@ struct ServiceProcess {
     killed: Vec<Job>,
     /// The log messages for the output of the last check.  Only a bad check that counts is logged.
     check_output: Vec<String>,
+    /// The service has outlasted its last stop command.
+    lingers: bool,
 }
 
 /// Receives the service from the parent, and runs it whenever this node holds it.
@@ -106,6 +110,7 @@ pub fn main() -> ! {
         shell,
         killed: Vec::new(),
         check_output: Vec::new(),
+        lingers: false,
     }
     .serve(legacy)
 }
@@ -123,10 +128,11 @@ impl ServiceProcess {
             self.state.addresses.remove();
             self.state.dispatch();
             if legacy == Legacy::Unknown || self.may_be_running() {
-                self.run(Command::Stop, Instant::now() + self.state.service.timeout);
+                self.stop();
             }
         }
         loop {
+            self.await_stopped();
             self.state.status.is_ready = !self.state.is_exiting(Exit::Leave);
             let last = self.state.status.last_fence;
             while self.state.status.is_ready && self.state.status.last_fence == last {
@@ -153,7 +159,10 @@ impl ServiceProcess {
     fn start(&mut self) -> Result<(), Ended> {
         log_info!("{}: starting", self.state.name);
         if self.may_be_running() {
-            self.run(Command::Stop, Instant::now() + self.state.service.timeout);
+            let result = self.stop();
+            if self.lingers {
+                self.judge(result, Failure::Stop)?;
+            }
         }
         self.proceed()?;
         self.state.volume = Volume::Attaching;
@@ -237,7 +246,7 @@ impl ServiceProcess {
     fn finish(&mut self) {
         log_info!("{}: stopping", self.state.name);
         self.state.set_phase(Phase::Stopping);
-        let result = self.run(Command::Stop, Instant::now() + self.state.service.timeout);
+        let result = self.stop();
         if result.is_failure() {
             self.state.fail(Failure::Stop(result));
         } else if self.state.volume == Volume::Attached {
@@ -248,7 +257,32 @@ impl ServiceProcess {
         }
         self.state.fence();
         self.await_detached();
-        log_info!("{}: stopped", self.state.name);
+        if !self.lingers {
+            log_info!("{}: stopped", self.state.name);
+        }
+    }
+
+    /// Runs the stop command.  Many fail if the service has already ended, as kill(1) does, so a
+    /// failure alone does not show that it lingers.
+    fn stop(&mut self) -> HookResult {
+        let result = self.run(Command::Stop, Instant::now() + self.state.service.timeout);
+        let may_check = result.is_failure() && self.state.service.check.is_some();
+        self.lingers = result == HookResult::TimedOut
+            || may_check && self.run(Command::Probe, self.check_deadline()) == HookResult::Ok;
+        result
+    }
+
+    /// Repeats the stop command while the service lingers: a start command would leave it as it is.
+    fn await_stopped(&mut self) {
+        while self.lingers && !self.state.is_exiting(Exit::Leave) {
+            self.suspend_if_asked();
+            log_warnx!("{}: has not ended: stopping it again", self.state.name);
+            let next = Instant::now() + self.state.service.interval;
+            self.stop();
+            while self.lingers && self.state.exit.is_none() && Instant::now() < next {
+                self.wait(Some(next));
+            }
+        }
     }
 
     fn await_detached(&mut self) {
@@ -325,8 +359,8 @@ impl ServiceProcess {
         let line = match (command, &service.check) {
             (Command::Start, _) => &service.start,
             (Command::Stop, _) => &service.stop,
-            (Command::Check, Some(check)) => check,
-            (Command::Check, None) => return HookResult::Ok,
+            (Command::Check | Command::Probe, Some(check)) => check,
+            (Command::Check | Command::Probe, None) => return HookResult::Ok,
         };
         let vars = vec![
             ("DFSD_NODE_NAME", self.state.node_name.clone()),
@@ -342,9 +376,10 @@ impl ServiceProcess {
         }
     }
 
-    /// Waits for a command.  Only a stop command goes on when the service must end.
+    /// Waits for a command, and kills one that has become needless.
     fn supervise(&mut self, mut job: Job, command: Command, mut deadline: Instant) -> HookResult {
-        if command == Command::Check {
+        let is_check = matches!(command, Command::Check | Command::Probe);
+        if is_check {
             job.output.hold();
         }
         let result = loop {
@@ -354,8 +389,8 @@ impl ServiceProcess {
                 Ok(None) => {}
                 Err(_) => break Err(HookResult::Error),
             }
-            let is_needless = command == Command::Check && self.state.exit.is_some();
-            if is_needless || command != Command::Stop && self.proceed().is_err() {
+            let needs_grant = matches!(command, Command::Start | Command::Check);
+            if is_check && self.state.exit.is_some() || needs_grant && self.proceed().is_err() {
                 break Err(HookResult::Cancelled);
             }
             if let Some((_, since)) = self.state.exit {
@@ -372,7 +407,7 @@ impl ServiceProcess {
             self.state.wait(job.output.fd(), Some(deadline));
             job.output.read();
         };
-        if command == Command::Check {
+        if is_check {
             self.check_output = job.output.take_held();
         }
         match result {

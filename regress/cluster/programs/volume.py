@@ -15,7 +15,9 @@
 """volume.py: what a node keeps of a service that it has lost: no change, descriptor or address.
 Locks in a volume are local, and other mounts cannot take them."""
 
-# cluster_up 3
+# The other mounts outlast the cut, so that they can lose nothing except by the service.
+# cluster_up 3 -g "lock lease 600" -o "wait yes" -o "timeout 600" -o "ahead no"
+# time limit: 4 * LIMIT
 # setup: grep -q '^net=netns' "$CLUSTER/cluster" || skip "no network namespaces"
 
 import errno
@@ -30,8 +32,8 @@ import threading
 
 from advice import advice, healthy, refusal, remedy
 from files import command, does
-from nodes import CLUSTER, MOUNTS, A, B, check, eventually, fails, get, put, same, write
-from restarts import ctl, pids
+from nodes import MOUNTS, A, B, check, eventually, fails, get, put, same
+from restarts import Worker, ctl, logged, pids
 from services import (
     ADDRESS,
     ADDRESS6,
@@ -75,6 +77,15 @@ def moves_to_2():
     eventually(lambda: addresses(2))
     same(addresses(1), set())
     shows(2, state="running", node=2)
+
+
+def writes_under_lock(path):
+    fd = os.open(path, os.O_WRONLY)
+    fcntl.flock(fd, fcntl.LOCK_EX)
+    while True:
+        os.pwrite(fd, b"mine", 0)
+        os.fsync(fd)
+        yield
 
 
 def try_lock(path):
@@ -122,8 +133,8 @@ does(2, "service", "start", "db")
 # The holder is cut off with changes of each kind under way, and its stop command hangs.
 for address in BOTH:
     ctl("exec", 3, "ip", "neighbour", "replace", address, "dev", "eth0", "lladdr", hardware(1), "nud", "stale")
-bystander = os.open(f"{A}/outside", os.O_WRONLY)
-fcntl.flock(bystander, fcntl.LOCK_EX)
+bystander = Worker(writes_under_lock, f"{A}/outside")
+bystander.goes_on()
 fd = os.open(f"{volume(1)}/sub/file", os.O_RDWR)
 put(f"{volume(1)}/mapped", b"old!")
 mapped = os.open(f"{volume(1)}/mapped", os.O_RDWR)
@@ -142,7 +153,6 @@ with told("stop.hangs", 1):
     ctl("cut", 1)
     mapping[:] = b"late"
     os.pwrite(fd, b"late", 0)
-    os.pwrite(bystander, b"mine", 0)
     calls = [(os.fsync, fd), (os.mkdir, f"{volume(1)}/late")]
     waiting = [threading.Thread(target=attempts, args=call) for call in calls]
     for thread in waiting:
@@ -156,15 +166,15 @@ with told("stop.hangs", 1):
     ctl("heal")
     ctl("wait", 1)
     shows(1, node=2, standbys=[])
-    os.fsync(bystander)
+    remedy(1, "service", "wait; if it persists, end the processes of the service on that node", of=1)
+    bystander.goes_on()
 back_on_1()
 same(shows(1)["last_failure"]["what"], "lease ended")
 fails(DEAD, os.pwrite, fd, b"late", 0)
 fails(DEAD, mapping.flush)
 same([get(f"{B}/{name}") for name in ("db/sub/file", "db/mapped", "outside")], [b"new!", b"old!", b"mine"])
 check(not os.path.exists(f"{B}/db/late"))
-write(bystander, b"still locked")
-os.close(bystander)
+bystander.finish()
 
 # One process of dfsd on the holder is frozen, or killed.
 (raftd,) = pids(1, "raftd")
@@ -210,6 +220,8 @@ with told("stop.hangs", 1):
     move = subprocess.Popen(command(3, "service", "move", "db", "2"), stderr=subprocess.PIPE)
     moves_to_2()
     check(b"node 1: stop failed: timeout" in move.communicate()[1])
+    eventually(lambda: logged(1, "has not ended: stopping it again") > 1)
+    shows(2, standbys=[])
 
 # An address that the machine has by other means is neither taken nor removed.
 shows(2, standbys=[1])
@@ -217,6 +229,6 @@ ctl("exec", 1, "ip", "address", "add", f"{ADDRESS}/24", "dev", "eth0")
 check("node 1: address failed" in refusal(3, "service", "move", "db", 1))
 shows(3, state="running", node=2)
 same(addresses(1), {ADDRESS})
-check(b"already in use on eth0" in get(f"{CLUSTER}/n1/log"))
+check(logged(1, "already in use on eth0"))
 does(3, "service", "start", "db")
 healthy(1, 2, 3)

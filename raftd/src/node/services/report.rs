@@ -18,7 +18,7 @@
 use super::directory::{Obstacle, obstacle};
 use crate::env::clock::Instant;
 use crate::env::task::spawn_blocking;
-use crate::fs::service::{self, ServiceRecord, ServiceTable};
+use crate::fs::service::{self, Candidate, ServiceRecord, ServiceTable};
 use crate::meta::{Meta, MetaResult, View};
 use crate::node::Node;
 use crate::node::prometheus::Exposition;
@@ -164,6 +164,15 @@ impl Node {
         let mut problems = Vec::new();
         for record in table.services.values() {
             let name = &record.name;
+            let is_busy = |(node, it): &(&NodeId, &Candidate)| {
+                let holds = record.holder.is_some_and(|holder| holder.node == **node);
+                !it.offer.is_ready && !holds && self.is_available(**node)
+            };
+            for (node, _) in record.candidates.iter().filter(is_busy) {
+                let remedy = "wait; if it persists, end the processes of the service on that node";
+                problems
+                    .push(problem(Warning, name, "is not known to have stopped", remedy).of(*node));
+            }
             if record.is_stopped {
                 let remedy = format!("run dfsctl service start {name}");
                 problems.push(problem(Notice, name, "stopped", remedy));
