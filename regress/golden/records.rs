@@ -22,9 +22,12 @@ use crate::dir::Dir;
 use crate::sample::sample;
 use crate::samples::{Samples, hex};
 use common::ctl::MemberRole;
+use common::ctl::service::ServiceCommand;
 use common::fs::*;
+use common::hook::HookResult;
 use common::lock::{LockKind, LockRange};
 use common::mask::ByteMask;
+use common::service::Failure;
 use common::snapshot::{ClusterId, Grace, Schedule, SnapshotKind};
 use common::transaction::{Access, Condition, Expect, Step, Transaction, TreePath, Version};
 use common::xattr::{ACL_DEFAULT, XattrMode};
@@ -34,6 +37,7 @@ use raftd::fs::op::{
     Command, Identity, LockRequest, Op, Origin, PermCheck, RenameHow, ReplaceStep, WriteAt,
 };
 use raftd::fs::payload::Payload;
+use raftd::fs::service::{Offer, ServiceOp};
 use raftd::fs::{Verdict, batch, dirent, session, superblock};
 use raftd::meta::Meta;
 use std::collections::{BTreeMap, BTreeSet};
@@ -853,6 +857,39 @@ fn masked_writes(log: &mut Log) {
     }
 }
 
+fn services(log: &mut Log) {
+    let [s, other] = [1, 2].map(|node| log.start(node, 600));
+    let op = |op| Op::Service("db".into(), op);
+    let command = |command| op(ServiceOp::Command(command));
+    let claim = || op(ServiceOp::Claim { lease: LEASE });
+    let enroll = |priority| {
+        op(ServiceOp::Enroll(Offer {
+            priority,
+            subtree: "/volume".into(),
+            is_ready: true,
+        }))
+    };
+    log.by(s, mkdir("volume"));
+    log.by(s, enroll(3));
+    log.by(other, enroll(4));
+    let fence = log.by(s, claim());
+    log.by(s, op(ServiceOp::Started { fence }));
+    log.by(s, command(ServiceCommand::Move(NodeId(2))));
+    let failure = Some(Failure::Stop(HookResult::TimedOut));
+    log.by(s, op(ServiceOp::Release { fence, failure }));
+    let fence = log.by(other, claim());
+    log.by(other, op(ServiceOp::Stable { fence }));
+    log.by(s, command(ServiceCommand::Stop));
+    log.leader(op(ServiceOp::Expire { fence }));
+    log.by(s, command(ServiceCommand::Start));
+    for is_drained in [true, false] {
+        let node = NodeId(2);
+        log.by(s, Op::Drain { node, is_drained });
+    }
+    log.by(s, op(ServiceOp::Withdraw(NodeId(1))));
+    log.leader(op(ServiceOp::Withdraw(NodeId(2))));
+}
+
 fn script(log: &mut Log) {
     let node = NodeId(1);
     let nonce = 1;
@@ -897,6 +934,7 @@ fn script(log: &mut Log) {
     log.by(session, Op::Postponed);
     lapsed_locks(log, session);
     masked_writes(log);
+    services(log);
 }
 
 /// The tag byte of each replicated key that meta/schema.rs defines.

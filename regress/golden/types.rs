@@ -18,7 +18,7 @@
 use crate::sample::sample;
 use crate::samples::{Samples, hex};
 use common::imsg::Message;
-use common::{ctl, hook, msg};
+use common::{ctl, hook, msg, service};
 use raftd::fs::{self, op};
 use raftd::peer::wire::PeerMsg;
 use raftd::store::types;
@@ -105,6 +105,12 @@ fn stored_and_sent_to_peers() {
     types.check::<fs::superblock::Superblock>("Superblock");
 
     types.check::<PeerMsg>("PeerMsg");
+    types.check::<fs::service::ServiceRecord>("ServiceRecord");
+    let flags =
+        [fs::service::ServiceNo::MIN, fs::service::ServiceNo::MAX].map(op::Origin::service_flags);
+    types
+        .samples
+        .check("services in Origin::acked", &format!("{flags:x?}"));
     types.samples.finish();
 }
 
@@ -122,6 +128,10 @@ fn sent_between_processes() {
     types.check_message::<hook::ParentToHook>("ParentToHook");
     types.check_message::<hook::HookToRaftd>("HookToRaftd");
     types.check_message::<hook::RaftdToHook>("RaftdToHook");
+    types.check_message::<service::ParentToService>("ParentToService");
+    types.check_message::<service::ServiceToParent>("ServiceToParent");
+    types.check_message::<service::RaftdToService>("RaftdToService");
+    types.check_message::<service::ServiceStatus>("ServiceStatus");
     let checksums = common::checksum::encode(0x0102, &[0x0304, 0x0506]);
     types.samples.check_bytes("block checksums", &checksums);
     types.samples.finish();
