@@ -51,6 +51,7 @@ mod minfree;
 mod paths;
 mod quota;
 mod revoked;
+mod service;
 mod snapshot;
 mod snapshot_model;
 mod transaction;
