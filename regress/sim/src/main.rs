@@ -24,7 +24,7 @@
 //! | `scenario` | forms a cluster, injects faults, plays the operator, checks liveness |
 //! | `workload`, `check` | the operations of users; the checkers of their histories |
 //! | `client`, `ctl` | the protocols of fused and dfsctl |
-//! | `host`, `digests`, `tuning` | a machine with its dfsd; the divergence check; raftd's sizes |
+//! | `host`, `digests`, `tuning` | a machine with its dfsd and services; the divergence check; raftd's sizes |
 //! | `recoverable` | checks that a node in a resync has a whole copy |
 //! | `kernel` | threads, clocks, network and disks |
 //! | `report`, `coverage`, `random`, `time` | the trace and the counts; the generator; true time |
@@ -62,6 +62,9 @@ const REAL_SECONDS_MAX: u32 = 300;
 
 /// The random scenario, with small disks in every seed.
 const SMALL_DISKS: &str = "small_disks";
+
+/// The random scenario, with services in every seed.
+const SERVICES: &str = "services";
 
 const USAGE: &str = "\
 usage: sim run first count [scenario]\trun consecutive seeds
@@ -106,6 +109,7 @@ fn find(name: &[&str]) -> Option<Scenario> {
     match name {
         [] | [runner::RANDOM] => Some((runner::RANDOM, scenario::run)),
         [SMALL_DISKS] => Some((SMALL_DISKS, scenario::run)),
+        [SERVICES] => Some((SERVICES, scenario::run_with_services)),
         [name] => named::all().into_iter().find(|named| named.0 == *name),
         _ => None,
     }
@@ -128,7 +132,7 @@ fn simulate(seed: u64, (name, scenario): Scenario) -> ! {
     let is_openbsd = random::chance(0.3);
     let mut overrides = tuning::draw(is_openbsd, named::needs_indirect_writes(name));
     let is_small = name == SMALL_DISKS || named::needs_small_disks(name);
-    if is_small || name == runner::RANDOM && random::chance(0.35) {
+    if is_small || [runner::RANDOM, SERVICES].contains(&name) && random::chance(0.35) {
         tuning::scale_down(&mut overrides);
     }
     if named::needs_whole_log_cache(name) {

@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The files that a lock guards: once a rival has the lock, no change of an earlier holder takes
-//! effect.
+//! The files that a lock or the grant of a service guards: once a rival has that, no change of an
+//! earlier holder takes effect, and the rival sees all changes that have.
 //!
 //! Each change adds a mark of its own, removes a mark, or does both.  No other change removes the
 //! same mark.  So the marks that a holder reads after its grant tell which changes preceded it.

@@ -37,7 +37,8 @@ use common::sys::poll::{PollFd, PollFlags, poll};
 use common::sys::socket::socketpair;
 use control::Control;
 use kernel_cache::KernelCache;
-use protocol::{Protocol, boottime};
+use protocol::Protocol;
+pub use protocol::boottime;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -62,13 +63,15 @@ pub type Result<T = ()> = std::result::Result<T, Error>;
 /// A reply and its bulk bytes.
 pub type Reply = Result<(FsRep, Vec<u8>)>;
 
-/// How long a program that holds a lock can begin changes.
+/// How long a program that holds a lock or a volume can begin changes.
 #[derive(Clone, Copy, Debug)]
 pub enum Tenure {
     /// Until the mount learns that this owner has lost its lock on the inode.
     Owner(InodeNo, u64),
     /// Until dfsctl lock kills it, at this time on the boot clock.
     Until(Duration),
+    /// As long as its mount exists.
+    Mount,
 }
 
 /// A request whose reply has not been taken.
@@ -340,6 +343,7 @@ impl Client {
         let may_change = match tenure {
             Tenure::Owner(ino, owner) => protocol.holds_lock(ino, owner),
             Tenure::Until(end) => boottime() < end,
+            Tenure::Mount => true,
         };
         may_change.then(|| protocol.request(op, data, channel))
     }

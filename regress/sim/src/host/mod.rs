@@ -14,7 +14,12 @@
 
 //! A machine: what an operator, a client or a fault can do to it.
 
+mod holding;
 mod parent;
+mod service;
+
+pub use holding::Holding;
+pub use service::ServiceFault;
 
 use crate::kernel::{HARNESS, clock, disk, net, process};
 use crate::random;
@@ -26,17 +31,21 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 /// The largest payload of an operation.  An entry must fit in half a log segment.
 pub const WRITE_MAX: usize = 16 << 10;
 
+/// Starts the program of a service on the new mount of its volume.
+type Starter = Box<dyn Fn(Arc<Holding>, MountKey) + Send + Sync>;
+
 pub struct Host {
     pub index: usize,
     state: Mutex<State>,
     changed: Condvar,
+    starter: OnceLock<Starter>,
 }
 
 struct State {
@@ -91,6 +100,7 @@ impl Host {
             index,
             state: Mutex::new(state),
             changed: Condvar::new(),
+            starter: OnceLock::new(),
         })
     }
 
@@ -100,6 +110,28 @@ impl Host {
 
     fn with_parent<T>(&self, f: impl FnOnce(&mut Parent) -> T) -> Option<T> {
         self.state().parent.as_mut().map(f)
+    }
+
+    /// Lets the parent act for the service process `id`, unless that has been killed.
+    fn for_service<T>(&self, id: u64, f: impl FnOnce(&mut Parent) -> T) -> Option<T> {
+        let result = self.with_parent(|parent| parent.has_service(id).then(|| f(parent)))?;
+        self.changed.notify_all();
+        result
+    }
+
+    /// Sets the start command of all services.
+    pub fn set_starter(&self, starter: impl Fn(Arc<Holding>, MountKey) + Send + Sync + 'static) {
+        self.starter.get_or_init(|| Box::new(starter));
+    }
+
+    fn start_program(&self, holding: Arc<Holding>, key: MountKey) {
+        self.starter.wait()(holding, key);
+    }
+
+    /// Affects all service processes, and returns at once.
+    pub fn disturb_services(self: &Arc<Self>, fault: ServiceFault) {
+        self.with_parent(|parent| parent.disturb_services(self, fault));
+        self.changed.notify_all();
     }
 
     pub fn addr(&self) -> SocketAddr {

@@ -14,6 +14,7 @@
 
 //! Stands in for the parent process and the service manager, through raftd's real protocol.
 
+use super::service::{ServiceFault, ServiceSlot};
 use super::{Fatal, Host, State};
 use crate::kernel::process::{self, Death};
 use crate::kernel::{self, HARNESS, Pid, disk};
@@ -22,6 +23,7 @@ use common::conf::{Conf, MountId, Secret};
 use common::ctl::CtlResult;
 use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
 use common::msg::{ChannelKind, MountKey, PARENT_FRAME_MAX, ParentToRaftd, RaftdToParent};
+use common::service::ParentToService;
 use common::sys::shared;
 use common::sys::socket::socketpair;
 use raftd::node::daemon;
@@ -47,6 +49,8 @@ pub struct Parent {
     journal: OwnedFd,
     /// With the descriptors of fused's channels.
     mounts: BTreeMap<MountId, (MountKey, Vec<RawFd>)>,
+    /// The service processes, by their volumes.
+    services: BTreeMap<MountId, ServiceSlot>,
     raftd: Option<(Pid, ImsgWriter<ParentToRaftd>)>,
     is_ready: bool,
     was_ready: bool,
@@ -60,6 +64,7 @@ impl Parent {
             conf: conf.clone(),
             journal: shared::create(Path::new("")).expect("journal"),
             mounts: BTreeMap::new(),
+            services: BTreeMap::new(),
             raftd: None,
             is_ready: false,
             was_ready: false,
@@ -116,7 +121,7 @@ impl Parent {
         CtlResult::Ok
     }
 
-    fn umount(&mut self, mount: MountId) -> CtlResult {
+    pub fn umount(&mut self, mount: MountId) -> CtlResult {
         let Some((_, channels)) = self.mounts.remove(&mount) else {
             return CtlResult::NotMounted;
         };
@@ -162,15 +167,63 @@ impl Parent {
         }
     }
 
+    pub fn has_service(&self, id: u64) -> bool {
+        self.services.values().any(|slot| slot.id == id)
+    }
+
+    /// Starts the process of a service unless it runs, and connects it to the present raftd.
+    fn connect_service(&mut self, host: &Arc<Host>, mount: MountId) {
+        let (ours, theirs) = socketpair().expect("socketpair");
+        self.send(ParentToRaftd::ServiceFd(mount), Some(ours));
+        let volume = self.conf.mount(mount).expect("volume");
+        let slot = self.services.entry(mount);
+        slot.or_insert_with(|| ServiceSlot::spawn(host, volume))
+            .send(&ParentToService::RaftdFd, Some(theirs));
+    }
+
+    /// Each grant gets a new mount.
+    pub fn attach_volume(&mut self, mount: MountId) -> MountKey {
+        assert_eq!(self.mount(mount), CtlResult::Ok);
+        self.key(mount).expect("mounted")
+    }
+
+    /// Ends the volume with its process, and replaces that or goes on with the shutdown.
+    pub fn service_exited(&mut self, host: &Arc<Host>, mount: MountId) {
+        self.services.remove(&mount);
+        self.umount(mount);
+        if self.is_stopping {
+            self.stop();
+        } else {
+            self.connect_service(host, mount);
+        }
+    }
+
+    pub fn disturb_services(&mut self, host: &Arc<Host>, fault: ServiceFault) {
+        for mount in Vec::from_iter(self.services.keys().copied()) {
+            match fault {
+                ServiceFault::Kill => self.service_exited(host, mount),
+                _ => self.services[&mount].inject(fault),
+            }
+        }
+    }
+
+    /// The services are handed over first.
     pub fn stop(&mut self) {
         self.is_stopping = true;
+        for slot in self.services.values_mut() {
+            slot.send(&ParentToService::Leave, None);
+        }
+        if !self.services.is_empty() {
+            return;
+        }
         while let Some(&mount) = self.mounts.keys().next() {
             self.umount(mount);
         }
         self.close();
     }
 
-    fn start_raftd(&mut self, host: usize) -> (Pid, ImsgReader<RaftdToParent>) {
+    fn start_raftd(&mut self, machine: &Arc<Host>) -> (Pid, ImsgReader<RaftdToParent>) {
+        let host = machine.index;
         let (ours, theirs) = socketpair().expect("socketpair");
         let dir = disk::remount(host);
         recoverable::note_start(host);
@@ -190,6 +243,10 @@ impl Parent {
         self.send(ParentToRaftd::JournalFd, self.journal.try_clone().ok());
         self.send_live_mounts();
         self.send(ParentToRaftd::Startup, None);
+        let volumes = self.conf.mounts.iter().filter(|m| m.service.is_some());
+        for mount in Vec::from_iter(volumes.map(|m| m.id)) {
+            self.connect_service(machine, mount);
+        }
         (pid, reader)
     }
 
@@ -259,10 +316,10 @@ fn update<T>(host: &Host, id: u64, f: impl FnOnce(&mut State) -> Option<T>) -> O
 }
 
 /// Runs one raftd.  None if dfsd has ended.
-fn supervise(host: &Host, id: u64) -> Option<()> {
+fn supervise(host: &Arc<Host>, id: u64) -> Option<()> {
     let (pid, mut channel) = update(host, id, |state| {
         state.parent.take_if(|parent| parent.is_stopping);
-        let started = state.parent.as_mut()?.start_raftd(host.index);
+        let started = state.parent.as_mut()?.start_raftd(host);
         state.raftd_starts += 1;
         Some(started)
     })?;

@@ -18,7 +18,7 @@ use super::fault::Faults;
 use super::node::{Attempt, Node, Phase};
 use super::{choose, ms, secs};
 use crate::kernel::{disk, now};
-use crate::workload::Workload;
+use crate::workload::{Services, Workload};
 use common::ctl::{MemberRole, Role};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::sleep;
@@ -38,9 +38,9 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub fn empty(lock_lease: Duration) -> Arc<Cluster> {
+    pub fn empty(lock_lease: Duration, services: Services) -> Arc<Cluster> {
         Arc::new(Cluster {
-            workload: Workload::new(),
+            workload: Workload::new(services),
             lock_lease,
             nodes: Mutex::default(),
             faults: Mutex::default(),

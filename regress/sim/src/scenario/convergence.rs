@@ -34,6 +34,7 @@ impl Cluster {
         }
         self.check_liveness();
         self.expect_members();
+        self.finish_services();
         let data_nodes = self.nodes().into_iter().filter(|node| !node.is_witness);
         let hosts: Vec<_> = data_nodes.map(|node| node.host.clone()).collect();
         self.workload.finish(&hosts);

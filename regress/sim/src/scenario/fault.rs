@@ -16,6 +16,7 @@
 //! from the list of all active ones.
 
 use super::{HOSTS_MAX, ms};
+use crate::host::ServiceFault;
 use crate::kernel::disk::{self, Area, Io};
 use crate::kernel::net::{self, Link};
 use crate::kernel::now;
@@ -73,6 +74,7 @@ pub enum Fault {
     FlipBit(usize, Area),
     /// Parts per million.
     ClockDrift(usize, i64),
+    Service(usize, ServiceFault),
 }
 
 /// The links from each of `from` to each of `to`.
@@ -118,6 +120,10 @@ impl Fault {
             Fault::FlipBit(_, Area::Meta) => "flipped bit in metadata",
             Fault::ClockJump(..) => "clock jump",
             Fault::ClockDrift(..) => "clock drift",
+            Fault::Service(_, ServiceFault::Freeze(_)) => "frozen service process",
+            Fault::Service(_, ServiceFault::StopClock(_)) => "stopped clock of a service",
+            Fault::Service(_, ServiceFault::Kill) => "kill service process",
+            Fault::Service(_, ServiceFault::BadCheck) => "bad check of a service",
         }
     }
 }

@@ -19,10 +19,12 @@ use super::fault::{Fault, FaultId, Outage, between};
 use super::node::Node;
 use crate::random::{chance, millis, pick, range, shuffle};
 use crate::report::count;
+use crate::workload::Services;
 use common::conf::{DEFAULTS, Peer};
 use common::ctl::MemberRole::{self, Learner, Voter, Witness};
 use common::ctl::{CtlPeer, CtlReq, PeerState};
 use common::fs::NodeId;
+use common::service::{DEFAULT_LEASE, LEASE_RANGE};
 use common::timing::LOCK_LEASE_MIN;
 use std::sync::Arc;
 use std::thread::{scope, sleep};
@@ -36,6 +38,7 @@ pub struct Layout {
     /// The nodes that join with a token.
     joining: Vec<MemberRole>,
     lock_lease: Duration,
+    services: Services,
 }
 
 impl Layout {
@@ -44,6 +47,7 @@ impl Layout {
             static_peers: Some(voters),
             joining: Vec::new(),
             lock_lease: DEFAULTS.lock_lease,
+            services: Services::default(),
         }
     }
 
@@ -52,6 +56,7 @@ impl Layout {
             static_peers: None,
             joining: vec![Voter; voters - 1],
             lock_lease: DEFAULTS.lock_lease,
+            services: Services::default(),
         }
     }
 
@@ -63,6 +68,25 @@ impl Layout {
     pub fn with_lock_lease(mut self, lease: Duration) -> Layout {
         self.lock_lease = lease;
         self
+    }
+
+    pub fn with_services(mut self, services: Services) -> Layout {
+        self.services = services;
+        self
+    }
+
+    /// Draws one or two services, mostly with the shortest lease.
+    pub fn with_any_services(self) -> Layout {
+        count("cluster: services");
+        let shortest = Duration::from_secs(*LEASE_RANGE.start());
+        self.with_services(Services {
+            names: if chance(0.25) {
+                &["db", "web"]
+            } else {
+                &["db"]
+            },
+            lease: *pick(&[shortest, shortest, DEFAULT_LEASE]),
+        })
     }
 
     pub fn draw() -> Layout {
@@ -101,7 +125,7 @@ impl Cluster {
     /// Forms a cluster, and starts the workload on it.
     pub fn form(layout: Layout) -> Arc<Cluster> {
         trace!("scenario: forming {layout:?}");
-        let cluster = Cluster::empty(layout.lock_lease);
+        let cluster = Cluster::empty(layout.lock_lease, layout.services);
         let founders = match layout.static_peers {
             Some(voters) => cluster.start_static(voters),
             None => vec![cluster.init()],
@@ -129,7 +153,7 @@ impl Cluster {
     /// first election until the returned fault is healed.  For that long the cluster stays at the
     /// lowest version of this release.
     pub fn form_at_lowest_version() -> (Arc<Cluster>, FaultId) {
-        let cluster = Cluster::empty(DEFAULTS.lock_lease);
+        let cluster = Cluster::empty(DEFAULTS.lock_lease, Services::default());
         // A founder votes only once it has met all others.
         let partition = cluster.inject(Fault::Reject(between(&[1], &[2])));
         cluster.start_static(3);

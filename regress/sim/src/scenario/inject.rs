@@ -46,6 +46,7 @@ impl Cluster {
             Fault::FlipBit(host, area) => has_effect = disk::flip_bit(host, area),
             Fault::ClockJump(host, millis) => clock::step_wall(host, millis),
             Fault::ClockDrift(host, ppm) => clock::set_drift(host, ppm),
+            Fault::Service(host, fault) => self.node(host).host.disturb_services(fault),
             _ => {}
         }
         if has_effect {

@@ -22,6 +22,7 @@
 //! | `schedule` | draws the faults of a seed, and their times |
 //! | `operator` | issues administrative commands at random times |
 //! | `membership` | the procedures of the manual that change the members |
+//! | `services` | the commands for services; checks that each runs in the end |
 //! | `liveness` | checks that a healthy majority serves while faults are active |
 //! | `convergence` | checks the cluster after all faults are healed |
 //! | `space` | sets limits; checks that space stops no node, and comes back |
@@ -41,6 +42,7 @@ mod node;
 mod old_copy;
 mod operator;
 mod schedule;
+mod services;
 mod space;
 mod unequal;
 
@@ -57,7 +59,19 @@ const HOSTS_MAX: usize = 10;
 
 /// Runs the scenario that the seed draws.  Returns if it has passed.
 pub fn run() {
-    let cluster = Cluster::form(Layout::draw());
+    if chance(0.35) {
+        run_with_services();
+    } else {
+        run_on(Layout::draw());
+    }
+}
+
+pub fn run_with_services() {
+    run_on(Layout::draw().with_any_services());
+}
+
+fn run_on(layout: Layout) {
+    let cluster = Cluster::form(layout);
     if has_small_disks() && chance(0.3) {
         cluster.workload.allow_quota_errors();
         _ = space::set_limit(&cluster.node(1));

@@ -17,7 +17,7 @@
 
 use super::cluster::Cluster;
 use super::node::{Attempt, Node, Phase};
-use super::{HOSTS_MAX, choose, space, subset};
+use super::{HOSTS_MAX, choose, services, space, subset};
 use crate::random::{chance, millis, pick, range};
 use crate::tuning::has_small_disks;
 use common::conf::VOTERS_MAX;
@@ -41,6 +41,16 @@ const COMMANDS: &[Command] = &[
     token,
     log_verbose,
     cancel,
+];
+
+/// A cluster with services gets all of these.
+const SERVICE_COMMANDS: &[Command] = &[
+    services::show,
+    services::stop_and_start,
+    services::move_service,
+    services::move_service,
+    services::drain,
+    restart,
 ];
 
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +83,10 @@ impl Operator {
     pub fn start(cluster: &Arc<Cluster>) -> Operator {
         let cluster = cluster.clone();
         let (running, stopped) = channel();
-        let commands = subset(COMMANDS, 0.4);
+        let mut commands = subset(COMMANDS, 0.4);
+        if !cluster.service_names().is_empty() {
+            commands.extend(SERVICE_COMMANDS);
+        }
         let changes = subset(CHANGES, 0.4);
         let mut changes_left = *pick(&[0, 0, 1, 2, 4]);
         let gap_max = *pick(&[2000, 5000, 15_000]);
@@ -254,7 +267,8 @@ fn restart(cluster: &Cluster, node: &Node) -> Attempt {
 }
 
 fn remount(cluster: &Cluster, node: &Node) -> Attempt {
-    let mount = choose(node.host.conf().mounts).ok_or("no mounts")?.id;
+    let mounts = node.host.conf().mounts.into_iter();
+    let mount = choose(mounts.filter(|m| m.auto)).ok_or("no mounts")?.id;
     let detached = node.command(CtlReq::Umount(mount));
     sleep(millis(1, 500));
     cluster.retry("mount", || {

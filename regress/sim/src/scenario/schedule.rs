@@ -20,6 +20,7 @@ use super::fault::{
     Fault, FaultId, LINK_LATENCY_MAX, LINK_RATE_MIN, Links, Outage, around, between, one_way,
 };
 use super::{choose, ms, secs, subset};
+use crate::host::ServiceFault;
 use crate::kernel::disk::{Area, FileSet, Io, wait_for_sync};
 use crate::kernel::now;
 use crate::random::{below, chance, millis, pick, range, shuffle};
@@ -72,6 +73,14 @@ const STEPS: &[Step] = &[
     Schedule::absent_holder,
 ];
 
+/// In a cluster with services, a share of the steps is drawn from these.
+const SERVICE_STEPS: &[Step] = &[
+    Schedule::overstaying_holder,
+    Schedule::overstaying_holder,
+    Schedule::absent_service_holder,
+    Schedule::failing_service,
+];
+
 struct Schedule {
     cluster: Arc<Cluster>,
     /// The active faults, each with the time at which it is to be healed.
@@ -97,7 +106,11 @@ pub fn run(cluster: &Arc<Cluster>) {
         if chance(0.85) {
             cluster.work(millis(1, 100));
         }
-        pick(&steps)(&mut schedule, host);
+        match cluster.any_service_holder() {
+            Some(holder) if chance(0.35) => pick(SERVICE_STEPS)(&mut schedule, holder),
+            Some(holder) if chance(0.3) => pick(&steps)(&mut schedule, holder),
+            _ => pick(&steps)(&mut schedule, host),
+        }
         schedule.wait(millis(20, gap_max));
         if chance(0.35) {
             cluster.check_liveness();
@@ -459,6 +472,49 @@ impl Schedule {
         self.ends.push((now() + millis(2000, 6000), cut));
         self.wait(ms(200));
         workload.cycle_lock_file(&cluster.node(other).host, 1);
+    }
+
+    fn failing_service(&mut self, host: usize) {
+        let fault = *pick(&[ServiceFault::Kill, ServiceFault::BadCheck]);
+        self.cluster.inject(Fault::Service(host, fault));
+    }
+
+    /// Takes the holder of a service away for about its lease.
+    fn absent_service_holder(&mut self, host: usize) {
+        let lease = self.cluster.workload.services.lease;
+        self.begin_absence(host, lease - ms(700) + millis(200, 3000));
+    }
+
+    /// Takes `host` away without ending its mounts, and returns at once.
+    fn begin_absence(&mut self, host: usize, length: Duration) {
+        let others = self.others(host);
+        let absence = self.cluster.inject(match below(8) {
+            0 => Fault::Pause(host, length),
+            1 => Fault::Suspend(host, length),
+            2 => Fault::Cut(one_way(&[host], &others)),
+            3 => Fault::Cut(one_way(&others, &[host])),
+            4 => Fault::Reject(around(host)),
+            _ => Fault::Cut(around(host)),
+        });
+        self.ends.push((now() + length, absence));
+    }
+
+    /// Lets the volume of a holder serve beyond its lease, so that only the log can stop its changes.
+    /// A new raftd often gets them again.
+    fn overstaying_holder(&mut self, host: usize) {
+        let lease = self.cluster.workload.services.lease;
+        let length = lease + millis(2000, 3500);
+        let fault = pick(&[ServiceFault::Freeze, ServiceFault::StopClock])(length);
+        let overstay = self.cluster.inject(Fault::Service(host, fault));
+        self.ends.push((now() + length, overstay));
+        // raftd ends the renewals for a frozen process by itself.
+        if matches!(fault, ServiceFault::StopClock(_)) || chance(0.7) {
+            self.begin_absence(host, length - millis(100, 1000));
+        }
+        if chance(0.4) {
+            self.wait(millis(300, 4000));
+            self.kill_raftd(host);
+        }
     }
 
     /// Takes the holder of the lock away, for less than its lease or for more, and sometimes beyond

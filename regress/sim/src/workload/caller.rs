@@ -17,10 +17,12 @@
 
 use super::Workload;
 use super::history::{History, now};
+use super::names::Area;
 use crate::check::Moment;
 use crate::check::linearize::Event;
 use crate::client::{Client, Error, Reply, Result};
 use crate::coverage::has_lost_changes;
+use crate::host::Holding;
 use crate::kernel;
 use crate::report::count;
 use crate::tuning::has_small_disks;
@@ -36,6 +38,9 @@ use std::time::{Duration, Instant};
 /// raftd's deadline for a request may be this much earlier than the client's.
 const DEADLINE_ROUNDING: Duration = Duration::from_millis(2);
 
+/// The count of changes that the log has refused because their service was lost.
+pub const FENCED: &str = "service: change of a former holder refused";
+
 pub struct Caller<'a> {
     pub workload: &'a Workload,
     pub client: Arc<Client>,
@@ -47,6 +52,8 @@ pub struct Caller<'a> {
     pub is_ahead: bool,
     /// The last ENOSPC or EDQUOT that a small disk explains.
     pub refusal: Cell<Option<FsError>>,
+    /// The grant whose volume it uses.
+    pub holding: Option<Arc<Holding>>,
 }
 
 pub fn attr_of(reply: FsRep) -> Attr {
@@ -88,6 +95,7 @@ impl<'a> Caller<'a> {
             history: History::default(),
             is_ahead: false,
             refusal: Cell::new(None),
+            holding: None,
         }
     }
 
@@ -129,8 +137,17 @@ impl<'a> Caller<'a> {
         self.classify(error, op)
     }
 
-    /// Like `classify`, for a change, which a node refuses if it has lost a lock to a rival.
+    /// Like `classify`, for a change, which a node refuses if it has lost a lock to a rival, and a
+    /// volume after the end of its lease.
     pub fn classify_change(&self, error: Error, op: &impl Debug) -> Error {
+        let is_former = self
+            .holding
+            .as_ref()
+            .is_some_and(|it| !it.is_within_lease());
+        if error == Error::Fs(FsError::Io) && is_former && !self.may_fail_partly() {
+            count(FENCED);
+            return Error::NotExecuted;
+        }
         let is_fenced = error == Error::Fs(FsError::Io)
             && self
                 .workload
@@ -168,6 +185,21 @@ impl<'a> Caller<'a> {
 
     pub fn unexpected(&self, error: FsError, op: &impl Debug) -> ! {
         fail!("unexpected error: {error}: {}: {op:?}", self.client.name)
+    }
+
+    /// Creates a permanent file or directory, unless an earlier attempt has.
+    pub fn make(
+        &self,
+        parent: &Area,
+        name: &str,
+        op: fn(InodeNo, Vec<u8>) -> FsOp,
+    ) -> Result<Area> {
+        let reply = match self.call(op(parent.ino, name.into())) {
+            Err(Error::Fs(FsError::Exists)) => self.call(walk(parent.ino, name)),
+            reply => reply,
+        };
+        let path = format!("{}/{name}", parent.path);
+        reply.map(|reply| Area::new(path, attr_of(reply).ino))
     }
 
     /// Makes the inode of a permanent path known to the client, unless it already is.

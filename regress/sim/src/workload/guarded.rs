@@ -12,8 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The files that the lock guards.  Each holder reads them all, and an exclusive one then changes
-//! them, with several requests pending at once.  check/guarded.rs has the rules.
+//! The files that the lock guards, and the same in each volume.  Each holder reads them all, and an
+//! exclusive one then changes them, with several requests pending at once.  check/guarded.rs has the
+//! rules.
 //!
 //! | Path | A mark is | Changes |
 //! | --- | --- | --- |
@@ -24,7 +25,7 @@
 use super::caller::{Caller, attr_of, walk};
 use super::files::write;
 use super::history::now;
-use super::names::{Area, create};
+use super::names::{Area, create, mkdir};
 use crate::check::file::Run;
 use crate::check::guarded::{self, Change, Mark, View};
 use crate::client::{Error, Pending, Reply, Result, Tenure};
@@ -33,20 +34,40 @@ use crate::report::count;
 use common::fs::{Cookie, FsError, IO_MAX, InodeNo};
 use common::msg::{ChannelKind, FsOp, FsRep};
 use std::collections::BTreeSet;
-use std::sync::MutexGuard;
+use std::iter::once;
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 /// A holder that finds this many names creates no more.
 const NAMES_MAX: usize = 3;
 
 pub struct GuardedFiles {
-    pub journal: Area,
-    pub table: Area,
-    pub dir: Area,
+    journal: Area,
+    table: Area,
+    dir: Area,
+    history: Mutex<GuardedHistory>,
+}
+
+impl GuardedFiles {
+    /// Creates them in the directory `top`.
+    pub fn create(caller: &Caller, top: &Area) -> Result<GuardedFiles> {
+        Ok(GuardedFiles {
+            journal: caller.make(top, "journal", create)?,
+            table: caller.make(top, "table", create)?,
+            dir: caller.make(top, "guarded", mkdir)?,
+            history: Mutex::default(),
+        })
+    }
+
+    /// Whether `path` is one of the files that holders write.
+    pub fn has_file(&self, path: &str) -> bool {
+        self.journal.path == path || self.table.path == path
+    }
 }
 
 #[derive(Default)]
-pub struct GuardedHistory {
+struct GuardedHistory {
     changes: Vec<Change>,
     views: Vec<View>,
 }
@@ -62,9 +83,10 @@ struct Unanswered {
     is_acknowledged: bool,
 }
 
-/// The program that runs under one grant of the lock.
+/// The program that runs under one grant of the lock, or of a service.
 pub struct Holder<'a> {
     caller: &'a Caller<'a>,
+    files: &'a GuardedFiles,
     /// The log index of the grant.
     grant: u64,
     /// The names that it has read.
@@ -87,10 +109,10 @@ impl Caller<'_> {
     }
 
     /// Reads all marks, and separately the names among them, without a read barrier.
-    fn read_marks(&self) -> Result<(BTreeSet<Mark>, Vec<Mark>)> {
-        let files = &self.workload.layout().guarded;
+    fn read_marks(&self, files: &GuardedFiles) -> Result<(BTreeSet<Mark>, Vec<Mark>)> {
         for area in [&files.journal, &files.table, &files.dir] {
-            self.resolve(&area.path, area.ino)?;
+            let path = Path::new(&area.path).strip_prefix(&self.client.conf.subtree);
+            self.resolve(&path.expect("in the mount").to_string_lossy(), area.ino)?;
         }
         let list = FsOp::Readdir {
             ino: files.dir.ino,
@@ -118,25 +140,33 @@ impl Caller<'_> {
         Ok((marks, names))
     }
 
-    /// Checks the history against the final files, after a read barrier.
+    /// Checks the histories against the final files, after a read barrier.
     pub(super) fn check_guarded_files(&self) -> Result {
         self.call(walk(InodeNo::ROOT, ""))?;
-        let (last, _) = self.read_marks()?;
-        let history = self.workload.guarded.lock().unwrap();
-        if let Err(report) = guarded::check(&history.changes, &history.views, &last) {
-            fail!("guarded files: {report}");
+        let layout = self.workload.layout();
+        for files in once(&layout.guarded).chain(layout.volumes.values()) {
+            let (last, _) = self.read_marks(files)?;
+            let history = files.history.lock().unwrap();
+            if let Err(report) = guarded::check(&history.changes, &history.views, &last) {
+                fail!("guarded files: {}: {report}", files.dir.path);
+            }
         }
         Ok(())
     }
 }
 
 impl<'a> Holder<'a> {
-    /// Reads the files under a lock that was granted at the log index `grant`.  The grant itself
-    /// must make the changes of earlier holders visible.
-    pub fn begin(caller: &'a Caller<'a>, grant: u64) -> Result<Holder<'a>> {
-        let (marks, names) = caller.read_marks()?;
+    /// Reads the files under a lock or service that was granted at the log index `grant`.  The grant
+    /// itself must make the changes of earlier holders visible.
+    pub fn begin(
+        caller: &'a Caller<'a>,
+        files: &'a GuardedFiles,
+        grant: u64,
+    ) -> Result<Holder<'a>> {
+        let (marks, names) = caller.read_marks(files)?;
         let holder = Holder {
             caller,
+            files,
             grant,
             names,
             unanswered: Vec::new(),
@@ -151,13 +181,13 @@ impl<'a> Holder<'a> {
     }
 
     fn history(&self) -> MutexGuard<'a, GuardedHistory> {
-        self.caller.workload.guarded.lock().unwrap()
+        self.files.history.lock().unwrap()
     }
 
     /// Draws a change that adds `mark`, or one that only removes a name.  Returns its request and
     /// bytes, and the name that it removes.
     fn draw(&self, history: &GuardedHistory, mark: Mark) -> (FsOp, Vec<u8>, Option<Mark>) {
-        let files = &self.caller.workload.layout().guarded;
+        let files = self.files;
         let parent = files.dir.ino;
         let is_taken = |old: Mark| history.changes.iter().any(|it| it.removes == Some(old));
         let free = Vec::from_iter(self.names.iter().copied().filter(|old| !is_taken(*old)));
@@ -274,7 +304,10 @@ impl<'a> Holder<'a> {
                 if matches!(op, FsOp::Create { .. }) {
                     caller.client.release(attr_of(reply).ino);
                 }
-                count("op: change of a guarded file");
+                count(match caller.holding {
+                    Some(_) => "service: change of a volume",
+                    None => "op: change of a guarded file",
+                });
                 Some(true)
             }
             Err(Error::Indeterminate) => None,

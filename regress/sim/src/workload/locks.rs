@@ -187,7 +187,8 @@ impl Caller<'_> {
     ) -> Option<Holder<'_>> {
         count("op: lock");
         let grant = self.client.grant_index(ino, owner);
-        let mut holder = grant.and_then(|grant| Holder::begin(self, grant).ok());
+        let files = &self.workload.layout().guarded;
+        let mut holder = grant.and_then(|grant| Holder::begin(self, files, grant).ok());
         let mut change = || {
             let is_due = kind == LockKind::Exclusive && chance(CHANGE_SHARE);
             if let Some(holder) = holder.as_mut().filter(|_| is_due) {
@@ -262,7 +263,7 @@ impl Caller<'_> {
 
     /// Runs for `time`, or until the guard kills it.  `token` is the log index of the grant.
     fn run_command(&self, guard: Guard, token: u64, time: Duration) {
-        let mut holder = Holder::begin(self, token).ok();
+        let mut holder = Holder::begin(self, &self.workload.layout().guarded, token).ok();
         let mut change = || {
             if let Some(holder) = holder.as_mut().filter(|_| chance(CHANGE_SHARE)) {
                 holder.change(guard.tenure());

@@ -21,6 +21,7 @@
 //! | `/fill` | new directories with write delegations; a lock file | `filling`, `targeted` |
 //! | `/lock` | locks and fenced writes | `locks`, `rivals` |
 //! | `/journal`, `/table`, `/guarded` | changes under that lock | `guarded` |
+//! | `/db`, `/web` | the volumes of services | `volumes` |
 //! | `/cache1`, `/cache2` | names and attributes that kernels cache | `caches` |
 //! | `/space` | files that fill small disks | `space` |
 
@@ -41,6 +42,7 @@ mod snapshots;
 mod space;
 mod targeted;
 mod transactions;
+mod volumes;
 mod worker;
 
 use crate::check::directory::TOP;
@@ -52,10 +54,11 @@ use crate::random::{chance, pick};
 use crate::tuning::has_small_disks;
 use crate::{ctl, report};
 pub use caches::CacheChange;
-pub use caller::{attr_of, setattr, walk};
+pub use caller::{FENCED, attr_of, setattr, walk};
 pub use files::{masked_write, write};
 pub use filling::WARM_UP;
 pub use names::{create, mkdir};
+pub use volumes::Services;
 
 use caches::Caches;
 use caller::Caller;
@@ -63,9 +66,8 @@ use common::conf::{Mount, MountId};
 use common::ctl::{CtlRep, CtlReq};
 use common::fs::{FsError, InodeNo};
 use common::lock::LockKind;
-use common::msg::FsOp;
 use filling::Filling;
-use guarded::{GuardedFiles, GuardedHistory};
+use guarded::GuardedFiles;
 use history::History;
 use locks::LatestHolder;
 use mix::{Action, Mix};
@@ -92,6 +94,8 @@ struct Layout {
     fill: Area,
     lock: InodeNo,
     guarded: GuardedFiles,
+    /// By the name of the service.
+    volumes: BTreeMap<&'static str, GuardedFiles>,
     cached: [Area; 2],
     space: Option<Area>,
 }
@@ -99,23 +103,20 @@ struct Layout {
 impl Layout {
     /// May be repeated after an error.
     fn create(caller: &mut Caller) -> client::Result<Layout> {
-        let make = |path: &str, op: fn(InodeNo, Vec<u8>) -> FsOp| {
-            let reply = match caller.call(op(InodeNo::ROOT, path[1..].into())) {
-                Err(Error::Fs(FsError::Exists)) => caller.call(walk(InodeNo::ROOT, path)),
-                reply => reply,
-            };
-            reply.map(|reply| Area::new(path.into(), attr_of(reply).ino))
+        let root = Area::new(String::new(), InodeNo::ROOT);
+        let make = |path: &str, op| caller.make(&root, &path[1..], op);
+        let volume = |name: &&'static str| {
+            let top = caller.make(&root, name, names::mkdir)?;
+            Ok((*name, GuardedFiles::create(caller, &top)?))
         };
+        let services = caller.workload.services.names.iter();
         Ok(Layout {
             files: make("/files", names::mkdir)?,
             names: make("/names", names::mkdir)?,
             fill: make("/fill", names::mkdir)?,
             lock: make(locks::PATH, names::create)?.ino,
-            guarded: GuardedFiles {
-                journal: make("/journal", names::create)?,
-                table: make("/table", names::create)?,
-                dir: make("/guarded", names::mkdir)?,
-            },
+            guarded: GuardedFiles::create(caller, &root)?,
+            volumes: services.map(volume).collect::<client::Result<_>>()?,
             cached: [
                 make("/cache1", names::mkdir)?,
                 make("/cache2", names::mkdir)?,
@@ -165,6 +166,7 @@ impl Node {
 
 pub struct Workload {
     mix: Mix,
+    pub services: Services,
     layout: OnceLock<Layout>,
     nodes: Mutex<BTreeMap<usize, Arc<Node>>>,
     workers: Mutex<Vec<JoinHandle<()>>>,
@@ -187,7 +189,6 @@ pub struct Workload {
     grants: Mutex<Vec<Grant>>,
     /// None after its unlock.
     latest_holder: Mutex<Option<LatestHolder>>,
-    guarded: Mutex<GuardedHistory>,
     fillings: Mutex<Vec<Arc<Filling>>>,
     snapshots: Mutex<Snapshots>,
     caches: Mutex<Caches>,
@@ -218,12 +219,13 @@ fn count_lease_use(host: &Host) {
 }
 
 impl Workload {
-    pub fn new() -> Arc<Workload> {
+    pub fn new(services: Services) -> Arc<Workload> {
         let mix = Mix::draw();
         trace!("workload: {mix:?}");
         report::add("workload: ahead yes", mix.ahead.into());
         Arc::new(Workload {
             mix,
+            services,
             layout: OnceLock::new(),
             nodes: Mutex::default(),
             workers: Mutex::default(),
@@ -243,7 +245,6 @@ impl Workload {
             attempts: Mutex::default(),
             grants: Mutex::default(),
             latest_holder: Mutex::default(),
-            guarded: Mutex::default(),
             fillings: Mutex::default(),
             snapshots: Mutex::default(),
             caches: Mutex::default(),
@@ -253,7 +254,9 @@ impl Workload {
 
     /// Draws the mounts for one host's dfsd.conf.
     pub fn mounts(&self) -> Vec<Mount> {
-        self.mix.draw_mounts()
+        let mut mounts = self.mix.draw_mounts();
+        mounts.extend(self.services.draw_volumes());
+        mounts
     }
 
     /// Starts the clients of a host whose dfsd.conf has its mounts.
@@ -263,7 +266,9 @@ impl Workload {
             mounts: Mutex::default(),
         });
         self.nodes.lock().unwrap().insert(host.index, node.clone());
-        for mount in host.conf().mounts {
+        let workload = self.clone();
+        host.set_starter(move |holding, key| workload.start_program(holding, key));
+        for mount in host.conf().mounts.into_iter().filter(|m| m.auto) {
             let node = node.clone();
             host.spawn("fused", move || node.follow_mount(mount.id));
         }
@@ -459,7 +464,7 @@ impl Workload {
         self.history.lock().unwrap()
     }
 
-    fn is_stopped(&self) -> bool {
+    pub fn is_stopped(&self) -> bool {
         self.short.is_stopped()
     }
 

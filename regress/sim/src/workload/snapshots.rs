@@ -275,9 +275,11 @@ impl Caller<'_> {
         }
         let live = |attr: &Attr| split_ino(attr.ino).1;
         // These files have no history of the usual kind.
-        let guarded = &self.workload.layout().guarded;
-        let is_under_lock =
-            |path: &str| [locks::PATH, &guarded.journal.path, &guarded.table.path].contains(&path);
+        let layout = self.workload.layout();
+        let is_under_lock = |path: &str| {
+            let mut guarded = layout.volumes.values().chain([&layout.guarded]);
+            path == locks::PATH || guarded.any(|files| files.has_file(path))
+        };
         for (path, (attr, data)) in contents {
             if attr.is_file() && !is_under_lock(path) {
                 let read = event(name, take, FileOp::Read(data.clone()));

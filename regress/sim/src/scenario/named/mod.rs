@@ -42,6 +42,7 @@ mod old_copy;
 mod queues;
 mod read_leases;
 mod resync;
+mod services;
 mod shared_disk;
 mod snapshots;
 mod test_file;
@@ -62,6 +63,7 @@ pub fn all() -> Vec<Scenario> {
         mounts::SCENARIOS,
         locks::SCENARIOS,
         fencing::SCENARIOS,
+        services::SCENARIOS,
         caches::SCENARIOS,
         cached_paths::SCENARIOS,
         read_leases::SCENARIOS,
