@@ -157,13 +157,18 @@ pub async fn ask_voters(
 /// Task: renews the lease of the grant that `process` has.  It does so only while the process
 /// answers and this node follows the log, so that neither can keep a service that cannot work.
 pub async fn keep_renewing(node: &Node, process: &Process) -> Infallible {
-    let mut last_sent = Duration::ZERO;
+    // The fencing number and the end of the lease in the last renewal that the process was sent.
+    let mut last_sent = None;
     loop {
         tick(PROBE_INTERVAL).await;
         let sent = now();
         let Some(grant) = process.status().and_then(|status| status.grant) else {
             continue;
         };
+        // Until the process has confirmed that renewal, the end of its lease is unknown.
+        if last_sent.is_some_and(|(fence, until)| fence == grant.fence && until != grant.until) {
+            continue;
+        }
         let table = node.services.table();
         let mut leases = table
             .services
@@ -180,20 +185,14 @@ pub async fn keep_renewing(node: &Node, process: &Process) -> Infallible {
         }
         let until = sent + lease.length;
         let fence = grant.fence;
-        let renewal = RaftdToService::Hold { fence, until };
-        if until < grant.until.max(last_sent) {
-            process.send(renewal);
-        }
         // Within a grant, all renewals come from one boot of one machine.
         let serial = sent.as_micros() as u64;
         let request = || PeerMsg::RenewService { lease, serial };
-        if ask_voters(node, request, |reply| {
-            matches!(reply, PeerMsg::ServiceRenewed)
-        })
-        .await
-        {
-            process.send(renewal);
-            last_sent = until;
+        let is_recorded = |reply| matches!(reply, PeerMsg::ServiceRenewed);
+        // The process must have shortened its lease before any voter does.
+        if until < grant.until || ask_voters(node, request, is_recorded).await {
+            process.send(RaftdToService::Hold { fence, until });
+            last_sent = Some((fence, until));
         }
     }
 }
