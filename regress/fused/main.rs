@@ -149,7 +149,6 @@ impl Default for Options {
             dirty: false,
             async_append: false,
             wait: false,
-            service: None,
         }
     }
 }
@@ -323,6 +322,7 @@ impl Fused {
             dirty: options.dirty,
             maxage: None,
             local_lock: false,
+            service: None,
             async_close: false,
             async_append: options.async_append,
             ahead: options.ahead && !options.strict,

@@ -15,12 +15,12 @@
 //! Checks that statements agree with each other, and fills in the defaults.
 
 use super::parser::{Location, Parser};
-use super::{print, service};
+use super::print;
 use common::conf::{self, Conf, DEFAULTS, Group, Mount, MountId, Peer, Source};
 use common::fs::NodeId;
 use common::hook::Hook;
 use common::log_warnx;
-use common::service::Service;
+use common::service::{Address, Service};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -153,7 +153,7 @@ pub fn finish(p: &mut Parser, file: &Path, draft: Draft) -> Option<Conf> {
         p.error(at, "node without any peer");
     }
     let (data, socket) = check_paths(p, &draft);
-    service::check_addresses(p, &draft);
+    check_addresses(p, &draft);
     // After an error the node's own peer statement may be the one that failed.
     if !p.errors.is_empty() {
         return None;
@@ -223,6 +223,20 @@ fn check_paths(p: &mut Parser, draft: &Draft) -> (PathBuf, PathBuf) {
         }
     }
     (data, socket)
+}
+
+/// Reports an address of a service that is also that of a node: dfsd would remove it.
+fn check_addresses(p: &mut Parser, draft: &Draft) {
+    let peers = draft.peers.iter().map(|(peer, _)| peer.addr.ip());
+    let own = Vec::from_iter(peers.chain(draft.listen.map(|(ip, _)| ip)));
+    for (service, at) in &draft.services {
+        for Address { ip, .. } in service.addresses.iter().filter(|it| own.contains(&it.ip)) {
+            p.error(
+                at,
+                format!("address {ip}: belongs to a node: choose an unused one"),
+            );
+        }
+    }
 }
 
 /// Logs settings that are valid but probably unintended.

@@ -257,17 +257,3 @@ fn check_against_others(
         }
     }
 }
-
-/// Reports an address of a service that is also that of a node: dfsd would remove it.
-pub fn check_addresses(p: &mut Parser, draft: &Draft) {
-    let peers = draft.peers.iter().map(|(peer, _)| peer.addr.ip());
-    let own = Vec::from_iter(peers.chain(draft.listen.map(|(ip, _)| ip)));
-    for (service, at) in &draft.services {
-        for Address { ip, .. } in service.addresses.iter().filter(|it| own.contains(&it.ip)) {
-            p.error(
-                at,
-                format!("address {ip}: belongs to a node: choose an unused one"),
-            );
-        }
-    }
-}

@@ -16,7 +16,7 @@
 
 use super::inode_set::InodeSet;
 use super::op::Identity;
-use super::service::ServiceTable;
+use super::service_table::ServiceTable;
 use common::ctl::MemberRole;
 use common::fs::{Attr, FsError, InodeNo, NodeId, SessionId, Time};
 use common::lock::LockKind;

@@ -42,7 +42,7 @@
 //! | space accounting | `superblock`, `capacity`, `file_limit`, `minfree`, `quota`, `overwrite`, `recount` |
 //! | snapshots | `snapshot` |
 //! | sessions and locks | `session`, `absence`, `lock`, `lock_limit` |
-//! | services; directories in use | `service`, `in_use` |
+//! | services; directories in use | `service`, `service_table`, `in_use` |
 //! | delegations | `delegation`, `revoked`, `inode_set`, `footprint` |
 //! | cluster membership | `member`, `node_name`, `token`, `rekey`, `replace`, `identity` |
 //! | offline repair | `fsck` |
@@ -91,6 +91,7 @@ mod rename;
 pub mod replace;
 pub mod revoked;
 pub mod service;
+mod service_table;
 pub mod session;
 mod setattr;
 pub mod snapshot;

@@ -22,7 +22,7 @@ pub use describe::Class;
 
 use super::inode_set::InodeSet;
 use super::payload::Payload;
-use super::service::{ServiceNo, ServiceOp};
+use super::service_table::{ServiceNo, ServiceOp};
 use common::ctl::MemberRole;
 use common::fs::{Cred, Fallocate, InodeNo, KillPriv, NodeId, SessionId, SetAttr, Time, TreeNo};
 use common::lock::{LockKind, LockRange};

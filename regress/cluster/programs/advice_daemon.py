@@ -117,14 +117,19 @@ def syntax():
 
     put(f"{A}/script", b"#!/bin/sh\n", mode=0o755)
     accepted(hook("h", "on quorum", f'run "{A}/script"'))
-    _, program, _ = advice(
+    _, _, program, _ = advice(
         log(),
-        "warning: hook {}: {} is in a mount, so every node can run commands here as {}: "
+        "warning: {} {}: {} is in a mount, so every node can run commands here as {}: "
         "use a local copy",
     )
     warnings = log().count(b"warning: hook ")
     accepted(hook("h", "on quorum", f'run "{shutil.copy(program, NODE)}"'))
     same(log().count(b"warning: hook "), warnings)
+
+    service = f'service s {{\nmount "{EXTRA}"\nstart true\nstop true\naddress %s\n}}\n'
+    advice(rejected(service % ctl("addr", 1).strip()), "address {}: belongs to a node: choose an unused one")
+    accepted(service % "192.0.2.100")
+    accepted("")
 
     text = "# comment\rlog slow 5\n"
     advice(

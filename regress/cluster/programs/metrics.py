@@ -177,6 +177,11 @@ run(2, "reload")
 becomes(2, 'dfsd_hook_failures_total{hook="bad"}', lambda n: n > 0)
 same(scrape(2, fused=False)['dfsd_hook_failing{hook="bad"}'], 1)
 
+# A service, whose metrics appear once there is a quorum again.
+os.mkdir(f"{CLUSTER}/n2/vol")
+with open(f"{CLUSTER}/n2/conf", "a") as conf:
+    conf.write(f'service db {{\nmount "{CLUSTER}/n2/vol" subtree "/plain"\nstart true\nstop true\n}}\n')
+
 # A resync, which cannot end without a peer.
 ctl("stop", 2)
 put(f"{CLUSTER}/n2/db/resync", b"begun\n")
@@ -185,6 +190,7 @@ becomes(2, "dfsd_resync_failures_total", lambda n: n > 0)
 becomes(2, "dfsd_resyncing", lambda n: n == 1)
 ctl("start", 1, 3)
 eventually(lambda: time.sleep(0.2) or sum(scrape_once(n)["dfsd_resyncs_served_total"] for n in (1, 3)) > 0)
+becomes(2, 'dfsd_service_running{service="db"}', lambda n: n == 1)
 
 listed = set(re.findall(r"\bdfsd_\w+", get(f"{TOP}/regress/cluster/metrics.names").decode()))
 same(listed - seen, set(), "no longer exported")

@@ -27,8 +27,27 @@ import subprocess
 from advice import advice, healthy, problems, refusal, remedy, shell
 from files import command, does
 from nodes import CLUSTER, A, check, eventually, fails, get, put, same, write
-from restarts import Worker, ctl, kill_fused, kill_raftd, logged, make_leader, resync, upgrade
-from services import block, configure, events, is_mounted, shown, shows, told, volume, write_conf
+from restarts import (
+    Worker,
+    ctl,
+    kill_fused,
+    kill_raftd,
+    logged,
+    make_leader,
+    resync,
+    upgrade,
+)
+from services import (
+    block,
+    configure,
+    events,
+    is_mounted,
+    shown,
+    shows,
+    told,
+    volume,
+    write_conf,
+)
 from tars import member, tar
 
 PRIORITIES = {1: 10, 2: 30, 3: 20}

@@ -23,6 +23,8 @@ import shutil
 import time
 from pathlib import Path
 
+import services
+from advice import advice, refusal, remedy
 from files import attempt, does
 from lockers import BIN, TOP, ctl
 from nodes import CLUSTER, eventually, same, skip
@@ -152,7 +154,14 @@ shows(
 )
 same(rows(1)[2], {**own, "id": 2, "name": "web2", "release": old_release})
 same(old(2, "show", "cluster").splitlines()[0], "cluster prod, mixed releases")
+
+# A service waits for the end of the upgrade.
+does(1, "txn", data=b"mkdir /db\ncommit\n")
+services.configure(1, services.block(1))
+remedy(1, "service", "upgrade all nodes: see dfsctl show cluster")
+advice(refusal(1, "drain", 1), "services need this release on all nodes: see dfsctl show cluster")
 ctl("stop", 2)
 shows(1, "cluster prod", HEADINGS, f"1 web1 {RELEASE} none this node", "2 web2 - - down")
 start(2)
+services.shows(2, state="running", node=1)
 shows(1, "cluster prod", HEADINGS, f"1 web1 {RELEASE} none this node", f"2 web2 {RELEASE} none up")

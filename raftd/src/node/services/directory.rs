@@ -49,7 +49,7 @@ pub fn obstacle(
     if is_locked || record.reserved_dir() != Some(dir) && has_locks_below(meta, dir.ino)? {
         return Ok(Some(Obstacle::Locked));
     }
-    let claimable = table.claimable(&meta.read(), record, subtree);
+    let claimable = service::claimable(&meta.read(), table, record, subtree);
     Ok(unless_refused(claimable)?
         .is_none()
         .then_some(Obstacle::Shared))
