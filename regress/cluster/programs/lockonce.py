@@ -192,6 +192,15 @@ def signals_end_the_command_first():
     starter.finish(0)
 
 
+def an_ignored_hangup_stays_ignored():
+    """Neither dfsctl nor the command may act on it, as under nohup(1)."""
+    put(f"{A}/nohup", b"")
+    script = 'kill -HUP $PPID $$; read -r line; echo "$line"'
+    job = subprocess.Popen(["nohup", *command(1, "lock", "/nohup", "sh", "-c", script)],
+                           stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True)
+    same((job.communicate(b"alive\n", LIMIT)[0], job.returncode), (b"alive\n", 0))
+
+
 def a_new_lease_ends_the_command_first():
     holder, waiter = pair("lease", 2, 3)
     other, local = pair("local", 3, 2)
@@ -269,9 +278,12 @@ def end_all():
 
 # Until then, a lock does not outlast a stop of dfsd.
 eventually(lambda: b"version" not in does(1, "status").splitlines()[0])
+# The caller may ignore it, which the commands would inherit.
+signal.signal(signal.SIGHUP, signal.SIG_DFL)
 try:
     restarts_keep_holder_and_queue()
     signals_end_the_command_first()
+    an_ignored_hangup_stays_ignored()
     a_new_lease_ends_the_command_first()
     a_killed_guard_ends_the_command_first()
     a_hung_raftd_ends_commands_and_hooks()

@@ -23,7 +23,7 @@ use common::proc::{self, Pid};
 use common::sys::poll::{self, PollFlags};
 use common::sys::process::job;
 use common::sys::signal::Signal::{SIGCHLD, SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGTERM};
-use common::sys::signal::{Signal, Signals};
+use common::sys::signal::{self, Signal, Signals};
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::net::Shutdown;
@@ -186,8 +186,11 @@ impl Runner {
     }
 }
 
+/// An ignored SIGHUP stays ignored, also for the command: nohup(1) and OpenBSD's rc(8) rely on that.
 fn catch_signals() -> Result<Signals, Failure> {
-    Signals::new(&[SIGCHLD, SIGHUP, SIGINT, SIGTERM]).map_err(fail(EX_OSERR, "signals"))
+    let mut caught = vec![SIGCHLD, SIGINT, SIGTERM];
+    caught.extend((!signal::is_ignored(SIGHUP)).then_some(SIGHUP));
+    Signals::new(&caught).map_err(fail(EX_OSERR, "signals"))
 }
 
 /// Waits up to `limit` for signals.
