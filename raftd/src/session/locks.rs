@@ -46,7 +46,7 @@ use bytes::Bytes;
 use common::fs::{FsError, InodeNo, NodeId, ReqId, SessionId};
 use common::lock::{LockInfo, LockRange};
 use common::timing::LOCK_LEASE_MIN;
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -132,9 +132,9 @@ struct LockTable {
     losses: u64,
     /// The clients whose commands have lost their locks, and may still be running.
     ending: HashSet<u64>,
-    /// The files whose resets wait for those commands, and the files of all other resets.
+    /// The files whose resets wait for those commands, and the number of other resets of each file.
     lost: BTreeSet<InodeNo>,
-    resets: Vec<InodeNo>,
+    resets: BTreeMap<InodeNo, usize>,
 }
 
 pub struct Locks {

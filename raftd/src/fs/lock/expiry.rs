@@ -122,6 +122,31 @@ pub fn is_fenced(v: &View<'_>, session: SessionId, op: &Op) -> MetaResult<bool> 
     }
 }
 
+/// Whether the session holds a lock on any of `files` by which `with_databases` recognizes a part of
+/// a database.
+fn has_sqlite_lock(
+    v: &View<'_>,
+    session: SessionId,
+    files: &BTreeSet<InodeNo>,
+) -> MetaResult<bool> {
+    let ranges = [
+        LockRange::WAL,
+        LockRange::SQLITE_DATABASE,
+        LockRange::SQLITE_INDEX,
+    ];
+    let is_sqlite = |lock: &Lock| ranges.iter().any(|range| lock.range.is_within(range));
+    for ino in files {
+        let held = get(v, *ino)?.held;
+        if held
+            .iter()
+            .any(|it| it.owner.session == session && is_sqlite(it))
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Adds the other files of each SQLite database in WAL mode of which one is in `files`.
 /// They must be fenced together, or a late checkpoint could overwrite a rival's.
 ///
@@ -133,6 +158,10 @@ fn with_databases(
     session: SessionId,
     mut files: BTreeSet<InodeNo>,
 ) -> MetaResult<BTreeSet<InodeNo>> {
+    // The search below reads all locks of the session, and a rival takes them one file at a time.
+    if !has_sqlite_lock(v, session, &files)? {
+        return Ok(files);
+    }
     let mut own = Vec::new();
     for ino in inodes(v, session, None)? {
         let held = get(v, ino)?.held.into_iter();

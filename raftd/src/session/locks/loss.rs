@@ -42,12 +42,28 @@ impl LockTable {
     /// The files on which this session has lost locks, and whose loss the log has yet to see
     /// confirmed.
     pub(super) fn all_resets(&self) -> BTreeSet<InodeNo> {
-        self.lost.iter().chain(&self.resets).copied().collect()
+        self.lost
+            .iter()
+            .chain(self.resets.keys())
+            .copied()
+            .collect()
     }
 
     /// Whether this session has lost locks on `ino`, and the log has yet to see that confirmed.
     pub(super) fn is_resetting(&self, ino: InodeNo) -> bool {
-        self.lost.contains(&ino) || self.resets.contains(&ino)
+        self.lost.contains(&ino) || self.resets.contains_key(&ino)
+    }
+
+    fn begin_resets(&mut self, files: &BTreeSet<InodeNo>) {
+        for ino in files {
+            *self.resets.entry(*ino).or_default() += 1;
+        }
+    }
+
+    fn end_reset(&mut self, ino: InodeNo) {
+        if let Some(count @ 2..) = self.resets.remove(&ino) {
+            self.resets.insert(ino, count - 1);
+        }
     }
 }
 
@@ -117,7 +133,7 @@ impl Locks {
             let dropped = table.drain(|waiter| files.contains(&waiter.ino));
             table.losses += 1;
             // No other thread may reset these files before the clients are told.
-            table.resets.extend(&files);
+            table.begin_resets(&files);
             for (_, client, _) in &held {
                 if table.mounts.get(client).is_some_and(|it| it.is_command) {
                     table.ending.insert(*client);
@@ -138,7 +154,7 @@ impl Locks {
         {
             let mut table = self.table.lock();
             for ino in files {
-                table.resets.extract_if(.., |it| *it == ino).next();
+                table.end_reset(ino);
                 table.lost.insert(ino);
             }
         }
@@ -154,7 +170,7 @@ impl Locks {
             return;
         }
         let files = std::mem::take(&mut table.lost);
-        table.resets.extend(&files);
+        table.begin_resets(&files);
         let locks = self.clone();
         spawn(async move {
             // `true`: dirty mapped pages count as accepted changes too.
@@ -163,8 +179,7 @@ impl Locks {
                 let reset = locks.clone();
                 let done = Box::new(move |_, _| {
                     log_debug!("inode {ino}: loss of locks: confirmed");
-                    let resets = &mut reset.table.lock().resets;
-                    resets.extract_if(.., |it| *it == ino).next();
+                    reset.table.lock().end_reset(ino);
                 });
                 locks.propose(Op::ResetFileLocks { ino }, done).await;
             }
