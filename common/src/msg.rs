@@ -141,6 +141,9 @@ pub struct FencedHolder {
     /// 0 if the process is not known, or has exited.
     pub pid: u32,
     pub ino: InodeNo,
+    /// Set if the processes that have the descriptor cannot be found, so that all are fenced that
+    /// this user has started since it was opened.  0 stands for all users.
+    pub user: Option<u32>,
 }
 
 /// A sign that OpenBSD's kernel has a directory of the mount locked for good.

@@ -12,11 +12,12 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Identifies the process that holds a file lock, and its threads.  None of this needs privilege,
-//! and no signal is sent.  Linux only: OpenBSD does not pass lock requests to FUSE.
+//! Identifies the process that holds a file lock, its threads and its descendants.  None of this needs
+//! privilege, and no signal is sent.  Linux only: OpenBSD does not pass lock requests to FUSE.
 
 use super::pending::Processes;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// The promise, not one of pledge(2), that this module needs.
 pub const PROMISES: &[&str] = if cfg!(target_os = "linux") {
@@ -25,9 +26,14 @@ pub const PROMISES: &[&str] = if cfg!(target_os = "linux") {
     &[]
 };
 
+/// The unit of start times in /proc: USER_HZ is 100 on all supported machines.
+const TICK: Duration = Duration::from_millis(10);
+/// The most ancestors of a process that are examined.
+const ANCESTORS_MAX: usize = 1024;
+
 /// One process.  Besides its ID, it has two marks that a later process with that ID cannot share.
 /// Either may be unavailable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Holder {
     /// 0 stands for all processes outside this PID namespace, which cannot be told apart.
     pub pid: u32,
@@ -47,16 +53,33 @@ impl Holder {
         }
     }
 
-    /// Whether this process still exists, and `thread` is one of its threads.
-    pub fn has_thread(&self, thread: u32, processes: Option<&Processes>) -> bool {
+    /// Whether this process still exists, and `thread` is one of its threads.  `started` is the
+    /// start time of that thread's process, if it is known.
+    pub fn has_thread(&self, thread: u32, started: Option<u64>) -> bool {
         if self.pid == 0 || thread == 0 {
             return self.pid == thread;
         }
-        is_thread_of(self.pid, thread) && !self.differs(&Holder::find(self.pid, processes))
+        let present = || Holder {
+            started,
+            ..Holder::find(self.pid, None)
+        };
+        is_thread_of(self.pid, thread) && !self.differs(&present())
     }
 
+    /// Whether this process still exists.  Its start time is read only if the pidfd proves nothing,
+    /// because that can block.
     pub fn exists(&self, processes: Option<&Processes>) -> bool {
-        self.has_thread(self.pid, processes)
+        let is_unique = self.inode.is_some() && self.inode != pidfd_inode(std::process::id());
+        let processes = processes.filter(|_| !is_unique);
+        self.has_thread(self.pid, processes.and_then(|it| it.start_time(self.pid)))
+    }
+
+    /// Whether `ancestors` finds this process for its descendants.  That ends with its exit, at which
+    /// its children get another parent.  The processes outside this PID namespace are all one
+    /// holder, which includes their descendants.
+    pub fn is_traceable(&self, processes: Option<&Processes>) -> bool {
+        let is_visible = || processes.and_then(|it| it.parent(self.pid)).is_some();
+        self.pid == 0 || is_visible() && self.has_thread(self.pid, None)
     }
 
     /// Whether `other` is provably another process, although it has the same ID.  A mark that is
@@ -75,6 +98,18 @@ pub fn process_of(thread: u32, processes: Option<&Processes>) -> u32 {
     }
     let process = processes.and_then(|processes| processes.process(thread));
     process.map_or(thread, |process| process.pid)
+}
+
+/// The parent of process `pid`, the parent of that, and so on, as far as /proc shows them.
+pub fn ancestors(pid: u32, processes: Option<&Processes>) -> Vec<u32> {
+    let parent = |pid: &u32| processes?.parent(*pid).filter(|parent| *parent != 0);
+    let all = std::iter::successors(parent(&pid), parent);
+    all.take(ANCESTORS_MAX).collect()
+}
+
+/// The start time of a process that starts at `time` on the boot clock.
+pub fn start_time_at(time: Duration) -> u64 {
+    (time.as_millis() / TICK.as_millis()) as u64
 }
 
 /// Whether `thread` exists and belongs to `process`, as tested with signal 0, which is not
@@ -128,6 +163,28 @@ mod tests {
         assert!(other.exists(None) && !other.has_thread(thread_id(), None));
         child.wait().unwrap();
         assert!(!other.exists(None));
+    }
+
+    #[test]
+    fn a_child_is_traced_until_it_exits() {
+        let Some(processes) = &Processes::open() else {
+            return;
+        };
+        let now = || start_time_at(crate::sys::poll::boottime().unwrap());
+        let before = now();
+        let mut child = std::process::Command::new("sleep")
+            .arg("600")
+            .spawn()
+            .unwrap();
+        let holder = Holder::find(child.id(), Some(processes));
+        assert!((before..=now()).contains(&holder.started.unwrap()));
+        let parent = std::os::unix::process::parent_id();
+        let found = ancestors(child.id(), Some(processes));
+        assert!(found.starts_with(&[std::process::id(), parent]));
+        assert!(holder.is_traceable(Some(processes)) && !holder.is_traceable(None));
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert!(!holder.is_traceable(Some(processes)));
     }
 
     #[test]

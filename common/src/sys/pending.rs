@@ -13,7 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Reads from /proc what a FUSE request does not say about the calling thread: its pending signals,
-//! its process, its start time, its IDs and its supplementary groups.  Linux only.
+//! its process and parent, its start time, its IDs and its supplementary groups.  Linux only.
 
 use crate::fs::Cred;
 use crate::load::Process;
@@ -100,7 +100,16 @@ impl Processes {
         Some(Process::new(pid, field(&status, "Name")?.as_bytes()))
     }
 
+    /// Returns the parent of a process, or 0 if it has none in this PID namespace.  None if /proc
+    /// hides the process, or it has exited.
+    pub fn parent(&self, pid: u32) -> Option<u32> {
+        parent(&self.status(pid)?)
+    }
+
     /// Returns when the process started, in clock ticks since the boot; None if /proc hides it.
+    ///
+    /// Unlike the other queries, this one can block while the process executes a program, which in
+    /// turn can wait for a FLUSH.  It is safe for a process that is waiting for another request.
     pub fn start_time(&self, pid: u32) -> Option<u64> {
         /// Its position in proc_pid_stat(5), counted from the field after the name.
         const FIELD: usize = 19;
@@ -168,6 +177,10 @@ impl Processes {
         match *self {}
     }
 
+    pub fn parent(&self, _: u32) -> Option<u32> {
+        match *self {}
+    }
+
     pub fn start_time(&self, _: u32) -> Option<u64> {
         match *self {}
     }
@@ -192,6 +205,17 @@ fn cred(status: &str) -> Option<Cred> {
     let uid = id("Uid")?;
     let gid = id("Gid")?;
     (field(status, "Kthread") != Some("1")).then_some(Cred { uid, gid })
+}
+
+/// The parent in the text of /proc/PID/status; None for a zombie.  A process whose first thread has
+/// exited has that state too, but has further threads.
+#[cfg(not(target_os = "openbsd"))]
+fn parent(status: &str) -> Option<u32> {
+    let has_exited = field(status, "State")?.starts_with(['Z', 'X']);
+    if has_exited && matches!(field(status, "Threads")?, "0" | "1") {
+        return None;
+    }
+    field(status, "PPid")?.parse().ok()
 }
 
 #[cfg(not(target_os = "openbsd"))]
@@ -232,6 +256,15 @@ mod tests {
         assert_eq!(cred(status), Some(Cred { uid: 4, gid: 8 }));
         assert_eq!(cred(&format!("{status}Kthread:\t1\n")), None);
         assert_eq!(cred("Uid:\t1\t2\t3\t4\n"), None);
+    }
+
+    #[test]
+    fn a_zombie_has_no_parent() {
+        let status = |state, threads| format!("State:\t{state}\nPPid:\t7\nThreads:\t{threads}\n");
+        assert_eq!(parent(&status("S (sleeping)", 1)), Some(7));
+        assert_eq!(parent(&status("Z (zombie)", 2)), Some(7));
+        assert_eq!(parent(&status("Z (zombie)", 1)), None);
+        assert_eq!(parent("PPid:\t7\n"), None);
     }
 
     #[test]

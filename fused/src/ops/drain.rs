@@ -58,7 +58,7 @@ impl Ops {
                 .after_changes(move |ops| ops.control.send(&FusedToRaftd::Drained { number }));
         }
         let mut state = lock(&self.state);
-        let lost = state.locks.lost.clone();
+        let lost = BTreeSet::from_iter(state.locks.lost.iter().copied());
         let files = state.handles.written_files();
         self.write_back(&mut state, files);
         drop(state);

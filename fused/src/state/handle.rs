@@ -18,10 +18,11 @@ mod write_errors;
 
 pub use self::write_errors::Report;
 use self::write_errors::{HandleErrors, Unreported};
-use super::saved::{self, Fact, Saved, SavedHandle};
+use super::saved::{self, Fact, Origin, Saved, SavedHandle};
 use common::fs::{Fh, FsError, InodeNo};
 use nix::errno::Errno;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The truncation with which Linux may try to undo a failed WRITE.
@@ -99,8 +100,8 @@ pub struct Handle {
     opener: Option<u64>,
     /// The user who has opened it.  Release 0.1.0 did not record that.
     user: Option<(u32, Saved)>,
-    /// The process that has opened it, if it is open for reading and writing, and so can be mapped.
-    mapper: Option<(u32, Saved)>,
+    /// Release 0.4.0 did not record it.
+    origin: Option<(Origin, Saved)>,
     saved: Saved,
 }
 
@@ -147,14 +148,21 @@ impl Handle {
 #[derive(Default)]
 pub struct Handles {
     table: HashMap<Fh, Handle>,
-    /// The inode of each handle that has lost a lock.
-    lost: BTreeMap<Fh, InodeNo>,
+    /// The handles that have lost a lock.
+    lost: BTreeSet<(InodeNo, Fh)>,
+    /// The process that has opened each handle that can be mapped for writing.
+    mappers: BTreeMap<(InodeNo, Fh), (u32, Saved)>,
     /// The files with a lost write that no fsync(2) has reported.  An entry outlasts the handles and
     /// the kernel's inode.
     unreported: HashMap<InodeNo, Unreported>,
     /// A lost write that no syncfs(2) has reported.
     unreported_by_syncfs: Option<FsError>,
     last: u64,
+}
+
+/// The keys of all handles of `ino`, in a table that is ordered by inode.
+fn of_inode(ino: InodeNo) -> RangeInclusive<(InodeNo, Fh)> {
+    (ino, Fh(0))..=(ino, Fh(u64::MAX))
 }
 
 impl Handles {
@@ -184,15 +192,36 @@ impl Handles {
     /// Records that process `pid` has opened `fh` for reading and writing, and so may have a
     /// writable mapping of the file.
     pub fn set_mapper(&mut self, fh: Fh, pid: u32) {
-        if let Some(handle) = self.table.get_mut(&fh) {
-            handle.mapper = Some((pid, Fact::HandleMapper { fh, pid }.save()));
+        if let Some(handle) = self.table.get(&fh) {
+            let saved = Fact::HandleMapper { fh, pid }.save();
+            self.mappers.insert((handle.ino, fh), (pid, saved));
         }
     }
 
-    /// Each handle that can be mapped, with its inode and the process that has opened it.
-    pub fn mappers(&self) -> impl Iterator<Item = (Fh, InodeNo, u32)> + '_ {
-        let handles = self.table.iter();
-        handles.filter_map(|(fh, handle)| Some((*fh, handle.ino, handle.mapper.as_ref()?.0)))
+    pub fn forget_mapper(&mut self, ino: InodeNo, fh: Fh) {
+        self.mappers.remove(&(ino, fh));
+    }
+
+    /// Each handle of `ino`, or of any file, that can be mapped, with its inode and the process that
+    /// has opened it.
+    pub fn mappers(&self, ino: Option<InodeNo>) -> impl Iterator<Item = (Fh, InodeNo, u32)> + '_ {
+        let found = match ino {
+            Some(ino) => self.mappers.range(of_inode(ino)),
+            None => self.mappers.range(..),
+        };
+        found.map(|(&(ino, fh), &(pid, _))| (fh, ino, pid))
+    }
+
+    pub fn set_origin(&mut self, fh: Fh, origin: Origin) {
+        if let Some(handle) = self.table.get_mut(&fh) {
+            handle.origin = Some((origin, Fact::HandleOrigin(fh, origin).save()));
+        }
+    }
+
+    /// The origin of `fh`.  If it is unknown, any process counts as started after the open.
+    pub fn origin(&self, fh: Fh) -> Origin {
+        let known = self.get(fh).and_then(|handle| handle.origin.as_ref());
+        known.map(|(origin, _)| *origin).unwrap_or_default()
     }
 
     /// The files that are open for writing.
@@ -234,8 +263,10 @@ impl Handles {
     }
 
     pub fn close(&mut self, fh: Fh) -> Option<Handle> {
-        self.lost.remove(&fh);
-        self.table.remove(&fh)
+        let handle = self.table.remove(&fh)?;
+        self.lost.remove(&(handle.ino, fh));
+        self.forget_mapper(handle.ino, fh);
+        Some(handle)
     }
 
     /// The handles of `ino` that have not lost a lock.
@@ -274,7 +305,7 @@ impl Handles {
     pub fn set_lost_lock(&mut self, fh: Fh) {
         if let Some(handle) = self.table.get_mut(&fh) {
             handle.lost_lock = true;
-            self.lost.insert(fh, handle.ino);
+            self.lost.insert((handle.ino, fh));
             handle.save(fh);
         }
     }
@@ -288,23 +319,20 @@ impl Handles {
 
     /// Whether a mapping of `ino` that has lost changes may still exist.
     pub fn has_lost_mapping(&self, ino: InodeNo) -> bool {
-        let has_mapping = |fh| {
-            self.table
-                .get(fh)
-                .is_some_and(|it| it.lost_mapping.is_some())
-        };
-        self.lost
-            .iter()
-            .any(|(fh, of)| *of == ino && has_mapping(fh))
+        self.with_lost_lock(ino).any(|it| it.lost_mapping.is_some())
     }
 
     pub fn has_writer_with_lost_lock(&self, ino: InodeNo) -> bool {
-        let is_writer = |fh| self.table.get(fh).is_some_and(|handle| handle.write);
-        self.lost.iter().any(|(fh, of)| *of == ino && is_writer(fh))
+        self.with_lost_lock(ino).any(|handle| handle.write)
     }
 
     pub fn has_any_with_lost_lock(&self, ino: InodeNo) -> bool {
-        self.lost.values().any(|of| *of == ino)
+        self.with_lost_lock(ino).next().is_some()
+    }
+
+    fn with_lost_lock(&self, ino: InodeNo) -> impl Iterator<Item = &Handle> {
+        let lost = self.lost.range(of_inode(ino));
+        lost.filter_map(|(_, fh)| self.table.get(fh))
     }
 
     /// Whether a handle of `ino` has buffered I/O, or may have a writable mapping.

@@ -96,6 +96,27 @@ pub struct SavedHandle {
     pub opener: u64,
 }
 
+/// Where a handle comes from, which limits the processes that can have its descriptor.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Origin {
+    /// The thread that has opened it, or the process of that; 0 if it is unknown.
+    pub thread: u32,
+    /// The start time of that process.  It is looked up only for a handle that can be mapped.
+    pub started: Option<u64>,
+    /// The time of the open, in the unit of start times.
+    pub opened: u64,
+    pub first_lock: Option<FirstLock>,
+}
+
+/// What is looked up when a handle gets its first lock, to keep that cost out of other opens.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct FirstLock {
+    /// The process that has opened the handle, unless it has exited.
+    pub opener: Option<Holder>,
+    /// The user who has requested the lock.
+    pub uid: u32,
+}
+
 /// A descriptor whose lock is lost, and the process that held it (fence.rs).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedFence {
@@ -254,6 +275,7 @@ pub enum Fact<'a> {
     PageRead(InodeNo, Range<u64>, u64),
     /// Pages from before this version miss a direct write of these bytes.
     DirectWrite(InodeNo, Range<u64>, u64),
+    HandleOrigin(Fh, Origin),
 }
 
 /// Two facts without effect, because no handle has those numbers.
@@ -373,6 +395,7 @@ impl Fact<'_> {
             | Fact::PageVersion { .. }
             | Fact::PageRead(..)
             | Fact::DirectWrite(..)
+            | Fact::HandleOrigin(..)
             | Fact::LostVnode { .. } => postcard::to_slice(&(OPTIONAL, self), buffer),
             _ => postcard::to_slice(self, buffer),
         };

@@ -62,9 +62,19 @@ pub(super) fn fenced_node_problem() -> CtlProblem {
 /// The problem of a process that is fenced because it has lost its lock; `pid` is 0 if it is
 /// unknown or has exited.  The file is named by its inode, because a peer may show this to any
 /// user.
-fn fenced_process_problem(point: &str, &FencedHolder { pid, ino }: &FencedHolder) -> CtlProblem {
+fn fenced_process_problem(point: &str, holder: &FencedHolder) -> CtlProblem {
+    let FencedHolder { pid, ino, user } = *holder;
     if pid == 0 {
-        let text = format!("mount {point}: fenced: a descriptor has lost its lock on inode {ino}");
+        let loss = format!("a descriptor has lost its lock on inode {ino}");
+        let wider = |users| {
+            format!("newer processes of {users} are fenced: {loss}, and its holders are unknown")
+        };
+        let text = match user {
+            None => format!("fenced: {loss}"),
+            Some(0) => wider("all users".into()),
+            Some(uid) => wider(format!("user {uid}")),
+        };
+        let text = format!("mount {point}: {text}");
         let find = format!("find {} -inum {ino} -exec fuser {{}} +", shell_word(point));
         let remedy = format!("on that node, end the processes that this lists: {find}");
         return CtlProblem::new(Warning, "fenced", text, remedy);

@@ -205,8 +205,10 @@ def a_command_releases_its_lock_after_its_changes():
 class Program(Locker):
     """An unprivileged process that has a lock file open, and changes the files in a directory."""
 
+    uid = 65534
+
     def open(self, path, flags):
-        os.setresuid(65534, 65534, 65534)
+        os.setresuid(self.uid, self.uid, self.uid)
         super().open(path, flags)
 
     def do_prepare(self, directory):
@@ -285,6 +287,12 @@ class Program(Locker):
         return child
 
 
+class Stranger(Program):
+    """A Program of another user."""
+
+    uid = 65533
+
+
 def program(mount, name, *lock):
     """A Program with the directory `name`, and the lock file `name`.lock."""
     process = Program(f"{mount}/{name}.lock", os.O_RDWR | os.O_CREAT)
@@ -345,13 +353,14 @@ def a_running_holder_is_fenced_until_it_closes():
     fenced["flock"].must("dup", want="EIO")
     fenced["flock"].must("append", "more", want="EIO")
 
-    # Other processes go on: one of the same user, one with the ID of a holder that has exited while
-    # its descriptor is still open, and those on a mount whose running program was overwritten.
+    # Other processes go on: an older one of the same user, another user's with the ID of a holder that
+    # has exited while its descriptor is still open, and those on a mount whose running program was
+    # overwritten.
     bystander.must("changes")
     bystander.must("store", "fresh")
     bystander.must("msync")
     same(get(f"{B}/bystander/data"), b"fresh")
-    namesake = with_pid(parent.pid, lambda: Program(f"{A}/bystander.lock"))
+    namesake = with_pid(parent.pid, lambda: Stranger(f"{A}/bystander.lock", os.O_RDONLY))
     namesake.must("prepare", f"{A}/namesake")
     put(f"{SECOND}/beside", b"x")
 
@@ -365,7 +374,11 @@ def a_running_holder_is_fenced_until_it_closes():
         process.must("msync")
         process.must("changes")
         same(get(f"{B}/{name}/data"), b"fresh", name)
-    same(fenced_in_health(), [])
+    # The child of the holder that has exited still has its descriptor.
+    (left,) = fenced_in_health()
+    check(f"newer processes of user {Program.uid} are fenced" in left["text"], left)
+    signal.pidfd_send_signal(STARTED.pop(0), signal.SIGKILL)
+    eventually(lambda: fenced_in_health() == [])
     kill_started()
     running.wait()
     end_all()

@@ -104,7 +104,7 @@ impl Device {
 
     /// Fails the mutation of a process that has lost a lock, and otherwise returns `reply`.
     pub(super) fn unless_fenced<T>(&self, req: &Request, reply: Reply<T>) -> Option<Reply<T>> {
-        if self.ops.is_fenced(req.pid()) {
+        if self.ops.is_fenced(req.pid(), req.uid()) {
             reply(Err(Errno::EIO));
             return None;
         }

@@ -217,7 +217,7 @@ impl Ops {
         }
         let state = self.throttle_held(lock(&self.state));
         if !write.mapped {
-            let state = self.await_releases(state, write.pid);
+            let state = self.await_releases(state, write.pid, Some(cred.uid));
             self.admit_write(state, cred, write, deadline, reply);
         } else if parts.is_empty() {
             self.admit_write(state, cred, write, deadline, reply);
@@ -240,9 +240,9 @@ impl Ops {
     ) {
         let FilePos { ino, fh, offset } = write.at;
         let is_fenced = if write.mapped {
-            self.is_mapping_fenced(&state, ino)
+            self.is_mapping_fenced(&mut state, ino)
         } else {
-            self.is_thread_fenced(&state, write.pid)
+            self.is_thread_fenced(&mut state, write.pid, Some(cred.uid))
         };
         if is_fenced {
             drop(state);

@@ -12,12 +12,13 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Fencing: a process whose lock is lost changes nothing until it has closed that descriptor.
+//! Fencing: once a lock is lost, the processes that may rely on it change nothing until its descriptor
+//! is closed.  fence_table.rs says which processes those are.
 //!
 //! Programs lock one file to guard others, and may never use the locked descriptor again.  So every
 //! mutation is checked, by its thread.  With `fence mount`, the threads of all processes are refused.
 //!
-//! | Lock | The fence of its process ends | With `fence mount` |
+//! | Lock | The fence of its processes ends | With `fence mount` |
 //! | --- | --- | --- |
 //! | fcntl(2) | at the FLUSH of its owner | at RELEASE |
 //! | flock(2), open file description | at RELEASE, since a FLUSH may close only a duplicate | at RELEASE |
@@ -28,82 +29,34 @@
 //!
 //! The locks that the mount takes for itself fence nothing.
 
+use super::fence_table::Suspect;
 use super::sqlite::GUARD_OWNER;
 use super::unlock::RELEASE_DELAY_MAX;
-use crate::ops::{Locked, Ops, State, Ticket};
-use crate::state::saved::{Fact, FenceTarget, Saved, SavedFence};
+use crate::ops::{Caller, Locked, Ops, State, Ticket};
+use crate::state::saved::{FenceTarget, FirstLock, SavedFence};
 use crate::util::lock;
 use common::fs::{Fh, InodeNo};
-use common::msg::{FENCED_MAX, FencedHolder};
-use common::sys::holder::Holder;
-use std::collections::BTreeSet;
+use common::msg::FencedHolder;
+use common::sys::holder::{self, Holder};
+use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 /// How often a mutation looks for the RELEASE that another thread is about to handle.
 const RELEASE_POLL: Duration = Duration::from_millis(1);
 
-struct Fence {
-    of: SavedFence,
-    /// The last FLUSH of the handle, which a RELEASE may follow.
-    flushed_at: Option<Instant>,
-    _saved: Saved,
-}
-
-impl Fence {
-    fn new(of: SavedFence) -> Fence {
-        Fence {
-            of,
-            flushed_at: None,
-            _saved: Fact::Fence(of).save(),
-        }
-    }
-
-    /// Whether the handle had a FLUSH so recently that its RELEASE, which ends the fence, may be on
-    /// its way.
-    fn may_be_released(&self) -> bool {
-        let is_recent = |at: Instant| at.elapsed() < RELEASE_DELAY_MAX;
-        self.flushed_at.is_some_and(is_recent)
-    }
-}
-
-#[derive(Default)]
-pub(super) struct Fences(Vec<Fence>);
-
-impl Fences {
-    /// Records a close of `fh` by the lock owner `owner`.  That frees the owner's own process from
-    /// its fence, but the entry stays until the RELEASE, since another process may share the
-    /// descriptor.
-    fn flush(&mut self, fh: Fh, owner: u64) {
-        for fence in self.0.iter_mut().filter(|fence| fence.of.fh == fh) {
-            if fence.of.owner == owner {
-                let target = FenceTarget::Nobody;
-                *fence = Fence::new(SavedFence { target, ..fence.of });
-            }
-            fence.flushed_at = Some(Instant::now());
-        }
-    }
-
-    /// Ends all fences of `fh`, whose last descriptor has been closed.
-    pub(super) fn release(&mut self, fh: Fh) {
-        self.0.retain(|fence| fence.of.fh != fh);
-    }
-}
-
 impl State {
     /// Starts to refuse the changes of a process that has lost a lock.  Does nothing if the
     /// descriptor is already closed, because no RELEASE would then end the fence.
     pub(in crate::ops) fn add_fence(&mut self, fence: SavedFence) {
-        if self.handles.get(fence.fh).is_some() {
-            self.locks.fences.0.push(Fence::new(fence));
+        let SavedFence { ino, fh, .. } = fence;
+        if self.handles.get(fh).is_none() {
+            return;
         }
-    }
-
-    /// The inode and the opening process of each handle that can be mapped.  Those that have lost a
-    /// lock are left out, so that the next holder on this mount can map their file.
-    fn mappers(&self) -> impl Iterator<Item = (InodeNo, u32)> + '_ {
-        let is_lost = |fh| self.locks.fences.0.iter().any(|fence| fence.of.fh == fh);
-        let others = self.handles.mappers().filter(move |(fh, ..)| !is_lost(*fh));
-        others.map(|(_, ino, opener)| (ino, opener))
+        let origin = self.handles.origin(fh);
+        let uid = origin.first_lock.map(|it| it.uid).or(self.handles.user(fh));
+        self.locks.fences.add(fence, origin, uid.unwrap_or(0));
+        // The next holder on this mount must be able to map the file.
+        self.handles.forget_mapper(ino, fh);
     }
 
     /// Starts to refuse all changes by the processes of `owner`, which has lost its locks on `ino`.
@@ -114,12 +67,13 @@ impl State {
         if owner == GUARD_OWNER || !owners.may_hold(ino, owner) {
             return;
         }
-        let mut targets = Vec::from_iter(owners.processes_of(ino, owner).map(FenceTarget::Process));
-        if targets.is_empty() {
-            targets.push(FenceTarget::Everybody);
-        }
+        let requesters = Vec::from_iter(owners.processes_of(ino, owner));
         for fh in Vec::from_iter(owners.handles_of(ino, owner)) {
-            for &target in &targets {
+            let opener = self.handles.origin(fh).first_lock.and_then(|it| it.opener);
+            let opener = opener.filter(|it| requesters.iter().all(|other| other.pid != it.pid));
+            let holders = requesters.iter().copied().chain(opener);
+            let unknown = requesters.is_empty().then_some(FenceTarget::Everybody);
+            for target in holders.map(FenceTarget::Process).chain(unknown) {
                 self.add_fence(SavedFence {
                     ino,
                     fh,
@@ -143,32 +97,37 @@ impl Ops {
         state.locks.owners.add_holder(ino, owner, holder, exists);
     }
 
-    /// Whether `fence` refuses the changes of a certain process.  `is_holder` tells whether that
-    /// process is the given holder of the lost lock.  With `fence mount`, every process is refused.
-    fn applies(&self, fence: &Fence, is_holder: impl FnOnce(&Holder) -> bool) -> bool {
-        self.mount.fence_mount
-            || match &fence.of.target {
-                FenceTarget::Process(holder) => is_holder(holder),
-                FenceTarget::Nobody => false,
-                FenceTarget::Everybody => true,
-            }
+    /// Completes the origin of `fh`, if `caller` has been granted the first lock through it.
+    pub(super) fn note_first_lock(&self, fh: Fh, caller: Caller) {
+        let mut origin = lock(&self.state).handles.origin(fh);
+        if origin.first_lock.is_some() {
+            return;
+        }
+        let processes = self.processes.as_ref();
+        // The opener is not waiting for fused, so its start time must not be read.
+        let opener = Holder::find(holder::process_of(origin.thread, processes), None);
+        let opener = Some(opener).filter(|it| it.pid != 0 && it.exists(None));
+        let shown = processes.and_then(|all| all.cred(caller.pid));
+        let uid = shown.unwrap_or(caller.cred).uid;
+        origin.first_lock = Some(FirstLock { opener, uid });
+        lock(&self.state).handles.set_origin(fh, origin);
     }
 
-    fn fences_thread(&self, fence: &Fence, thread: u32) -> bool {
-        self.applies(fence, |it| it.has_thread(thread, self.processes.as_ref()))
-    }
-
-    /// Blocks for up to `RELEASE_DELAY_MAX` while a RELEASE that would end a fence of `thread` may
-    /// be on its way.  close(2) returns before its RELEASE is handled, so the caller's next request
-    /// can overtake that on another device reader, and would be refused.
+    /// Blocks for up to `RELEASE_DELAY_MAX` while `thread` is fenced, and a RELEASE that ends a fence
+    /// may be on its way.  close(2) returns before its RELEASE is handled, so the caller's next
+    /// request can overtake that on another device reader, and would be refused.
     pub(in crate::ops) fn await_releases<'a>(
         &'a self,
         mut state: Locked<'a>,
         thread: u32,
+        uid: Option<u32>,
     ) -> Locked<'a> {
         let began = Instant::now();
-        let may_end = |fence: &Fence| fence.may_be_released() && self.fences_thread(fence, thread);
-        while state.locks.fences.0.iter().any(may_end) && began.elapsed() < RELEASE_DELAY_MAX {
+        let is_recent = |at: Instant| at.elapsed() < RELEASE_DELAY_MAX;
+        while state.locks.fences.flushed_at.is_some_and(is_recent)
+            && is_recent(began)
+            && self.is_thread_fenced(&mut state, thread, uid)
+        {
             drop(state);
             std::thread::sleep(RELEASE_POLL);
             state = lock(&self.state);
@@ -176,28 +135,52 @@ impl Ops {
         state
     }
 
-    /// Whether the changes of `thread` must be refused, because a lock has been lost.
-    pub(in crate::ops) fn is_thread_fenced(&self, state: &State, thread: u32) -> bool {
-        let mut fences = state.locks.fences.0.iter();
-        fences.any(|fence| self.fences_thread(fence, thread))
+    /// Whether the changes of `thread`, which the user `uid` runs, must be refused because a lock has
+    /// been lost.
+    pub(in crate::ops) fn is_thread_fenced(
+        &self,
+        state: &mut State,
+        thread: u32,
+        uid: Option<u32>,
+    ) -> bool {
+        let fences = &mut state.locks.fences;
+        if fences.is_empty() || self.mount.fence_mount {
+            return !fences.is_empty();
+        }
+        let processes = self.processes.as_ref();
+        let pid = holder::process_of(thread, processes);
+        let started = processes.and_then(|all| all.start_time(pid));
+        fences.covers(Suspect { pid, started, uid }, processes)
     }
 
-    /// Whether a mutation by `thread` must be refused, because a lock has been lost.  It can block
-    /// for a moment (`await_releases`), so only a device reader may call it.
-    pub fn is_fenced(&self, thread: u32) -> bool {
-        let state = self.await_releases(lock(&self.state), thread);
-        self.is_thread_fenced(&state, thread)
+    /// Like `is_thread_fenced`, but it can block for a moment (`await_releases`), so only a device
+    /// reader may call it.
+    pub fn is_fenced(&self, thread: u32, uid: Option<u32>) -> bool {
+        let mut state = self.await_releases(lock(&self.state), thread, uid);
+        self.is_thread_fenced(&mut state, thread, uid)
+    }
+
+    /// Of `ino`, or of all files, those that a fenced process may have mapped.
+    fn fenced_mappings(&self, state: &mut State, ino: Option<InodeNo>) -> BTreeSet<InodeNo> {
+        let (handles, fences) = (&state.handles, &mut state.locks.fences);
+        let mut verdicts = HashMap::new();
+        let fenced = handles.mappers(ino).filter(|&(fh, _, pid)| {
+            let (started, uid) = (handles.origin(fh).started, handles.user(fh));
+            let suspect = Suspect { pid, started, uid };
+            let covers =
+                || self.mount.fence_mount || fences.covers(suspect, self.processes.as_ref());
+            *verdicts.entry(suspect).or_insert_with(covers)
+        });
+        fenced.map(|(_, ino, _)| ino).collect()
     }
 
     /// Whether the writeback of `ino` must be refused.  The index of an SQLite database is exempt,
     /// since no mount trusts the stored one.
-    pub(in crate::ops) fn is_mapping_fenced(&self, state: &State, ino: InodeNo) -> bool {
-        if state.locks.fences.0.is_empty() || state.is_guarded_index(ino) {
+    pub(in crate::ops) fn is_mapping_fenced(&self, state: &mut State, ino: InodeNo) -> bool {
+        if state.locks.fences.is_empty() || state.is_guarded_index(ino) {
             return false;
         }
-        let mut mappers = state.mappers();
-        self.mount.fence_mount
-            || mappers.any(|(of, opener)| of == ino && self.is_thread_fenced(state, opener))
+        self.mount.fence_mount || !self.fenced_mappings(state, Some(ino)).is_empty()
     }
 
     /// Makes the kernel write back and drop the pages of `files`, other than SQLite's indexes.
@@ -218,13 +201,11 @@ impl Ops {
         then: impl FnOnce(&Ops) + Send + 'static,
     ) {
         let mut state = lock(&self.state);
-        if state.locks.fences.0.iter().all(|fence| fence.of.fh != fh) {
+        if !state.locks.fences.has(fh) {
             drop(state);
             return then(self);
         }
-        let mappers = state.mappers();
-        let fenced = mappers.filter(|(_, opener)| self.is_thread_fenced(&state, *opener));
-        let files = fenced.map(|(ino, _)| ino).collect();
+        let files = self.fenced_mappings(&mut state, None);
         self.write_back(&mut state, files);
         drop(state);
         self.after_all_invalidated(Ticket::until(self.deadline()), move |ops, done| {
@@ -237,18 +218,7 @@ impl Ops {
 
     /// The fences that refuse anything, for dfsctl health.
     pub(in crate::ops) fn fenced_holders(&self) -> Vec<FencedHolder> {
-        let exists = |holder: &Holder| holder.exists(self.processes.as_ref());
-        let mut holders = BTreeSet::new();
-        for fence in &lock(&self.state).locks.fences.0 {
-            if self.applies(fence, exists) {
-                let pid = match &fence.of.target {
-                    FenceTarget::Process(holder) if exists(holder) => holder.pid,
-                    _ => 0,
-                };
-                let ino = fence.of.ino;
-                holders.insert(FencedHolder { pid, ino });
-            }
-        }
-        holders.into_iter().take(FENCED_MAX).collect()
+        let summary = lock(&self.state).locks.fences.summary();
+        summary.report(self.mount.fence_mount, self.processes.as_ref())
     }
 }

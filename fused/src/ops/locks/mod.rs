@@ -19,7 +19,7 @@
 //! - An unlock follows the writes and mapped changes that were made under the lock (unlock.rs).
 //! - Without a lease, I/O under a lock waits (lease.rs).
 //! - When a lock is lost, its handles fail until they are closed (loss.rs), and so do all changes
-//!   by its process (fence.rs).
+//!   by the processes that may rely on it (fence.rs).
 //!
 //! owners.rs has the table.  The mount also takes locks of its own, for running programs (exec.rs)
 //! and for SQLite databases in WAL mode (sqlite.rs).
@@ -29,6 +29,7 @@
 mod acquire;
 mod exec;
 mod fence;
+mod fence_table;
 mod header;
 mod index;
 mod index_locks;
@@ -41,7 +42,7 @@ mod unlock;
 
 pub use self::acquire::LockIn;
 use self::acquire::LockWaiter;
-use self::fence::Fences;
+use self::fence_table::Fences;
 use self::index::Unwritten;
 pub(super) use self::index::overlay;
 use self::owners::LockOwners;

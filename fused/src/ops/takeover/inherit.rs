@@ -18,7 +18,7 @@
 use crate::ops::{Caller, Dentry, Ops, State};
 use crate::state::access::Access;
 use crate::state::handle::Rollback;
-use crate::state::saved::{Fact, Inheritance, SavedFence};
+use crate::state::saved::{Fact, Inheritance, Origin, SavedFence};
 use crate::util::{boottime, lock};
 use common::fs::{Fh, FsError, InodeNo};
 use common::lock::LockRange;
@@ -39,6 +39,7 @@ struct DependentFacts {
     ranges: Vec<(InodeNo, u64, LockRange)>,
     holders: Vec<(InodeNo, u64, Holder)>,
     mappers: Vec<(Fh, u32)>,
+    origins: Vec<(Fh, Origin)>,
     fences: Vec<SavedFence>,
     unreported: Vec<(Fh, FsError)>,
     handle_errors: Vec<(Fh, FsError)>,
@@ -72,6 +73,11 @@ impl DependentFacts {
             .restore(&self.lockers, &self.ranges, &self.holders);
         for (fh, pid) in self.mappers {
             state.handles.set_mapper(fh, pid);
+        }
+        // Of two origins of a handle, the later one has the first lock.
+        self.origins.sort_by_key(|(_, it)| it.first_lock.is_some());
+        for (fh, origin) in self.origins {
+            state.handles.set_origin(fh, origin);
         }
         for fence in self.fences {
             state.add_fence(fence);
@@ -186,6 +192,7 @@ impl Ops {
             Fact::LockHolder { ino, owner, holder } => later.holders.push((ino, owner, holder)),
             Fact::Fence(fence) => later.fences.push(fence),
             Fact::HandleMapper { fh, pid } => later.mappers.push((fh, pid)),
+            Fact::HandleOrigin(fh, origin) => later.origins.push((fh, origin)),
             Fact::SnapshotSlot { slot, id } => state.set_snapshot_slot(slot, id),
             Fact::Root(root) => state.set_root(root),
             // raftd may have renewed an expired lease while no fused ran.
@@ -223,13 +230,21 @@ impl Ops {
         Ok(())
     }
 
-    /// Saves `fh` for a successor, with the user who has opened it and, if it can be mapped for
-    /// writing, the process.  Call this before the kernel gets `fh` in the reply to its request
-    /// `opener`.
+    /// Saves `fh` for a successor, with the user and the thread that have opened it and, if it can
+    /// be mapped for writing, the process.  Call this before the kernel gets `fh` in the reply to its
+    /// request `opener`.
     pub fn publish_handle(&self, fh: Fh, opener: u64, caller: Caller, flags: i32) {
-        let can_map = self.shares_locks() && flags & libc::O_ACCMODE == libc::O_RDWR;
-        let mapper = can_map.then(|| holder::process_of(caller.pid, self.processes.as_ref()));
+        let processes = self.processes.as_ref();
+        let can_map = flags & libc::O_ACCMODE == libc::O_RDWR;
+        let mapper = can_map.then(|| holder::process_of(caller.pid, processes));
+        let origin = Origin {
+            thread: mapper.unwrap_or(caller.pid),
+            started: mapper.and_then(|pid| processes?.start_time(pid)),
+            opened: holder::start_time_at(boottime()),
+            first_lock: None,
+        };
         let handles = &mut lock(&self.state).handles;
+        handles.set_origin(fh, origin);
         handles.set_user(fh, caller.cred.uid);
         if let Some(pid) = mapper {
             handles.set_mapper(fh, pid);
