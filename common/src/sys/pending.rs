@@ -78,6 +78,13 @@ impl Processes {
         signal(&self.status(thread)?)
     }
 
+    /// Whether the thread has begun to exit, and so has given up its memory.
+    pub fn is_exiting(&self, thread: u32) -> bool {
+        let status = self.status(thread);
+        status
+            .is_some_and(|it| field(&it, "VmSize").is_none() && field(&it, "Kthread") != Some("1"))
+    }
+
     /// Returns the thread's supplementary groups; None if /proc hides them.
     pub fn groups(&self, thread: u32) -> Option<Vec<u32>> {
         groups(&self.status(thread)?)
@@ -162,6 +169,10 @@ impl Processes {
     }
 
     pub fn signal(&self, _: u32) -> Option<PendingSignal> {
+        match *self {}
+    }
+
+    pub fn is_exiting(&self, _: u32) -> bool {
         match *self {}
     }
 

@@ -22,7 +22,8 @@
 //! /proc is read once, and the request ends if its thread is being killed.  Otherwise it ends only
 //! if it is stalled for longer than an election or a restart takes; this also frees a thread that
 //! is killed after a handled signal.  With `wait yes` no handled signal ends such a request, so
-//! /proc is read again and again to notice a later kill.
+//! /proc is read again and again to notice a later kill.  A process that is exiting gets no INTERRUPT,
+//! so closes and writebacks are examined without one (exiting.rs).
 //!
 //! To end a request is to *abandon* it: the kernel gets an error, but the operation goes on, so
 //! that later ones keep their order.  abandon.rs cleans up after it.  raftd may hold a change
@@ -30,6 +31,7 @@
 
 use super::{DataReply, Ops, Reply, Ticket, Wake};
 use crate::util::{lock, spawn, wait};
+use common::fs::InodeNo;
 use common::msg::ABANDON_AFTER;
 use common::sys::pending::PendingSignal;
 use nix::errno::Errno;
@@ -71,13 +73,15 @@ pub enum CallKind {
     Mutation,
     /// FLUSH, which fails like a mutation.  A killed process sends it without an INTERRUPT.
     Close,
+    /// The mutation that stores pages of a shared mapping.  It has no thread.
+    Writeback(InodeNo),
     LockWait,
 }
 
 impl CallKind {
     fn errno(self) -> Errno {
         match self {
-            CallKind::Mutation | CallKind::Close => Errno::EIO,
+            CallKind::Mutation | CallKind::Close | CallKind::Writeback(_) => Errno::EIO,
             _ => Errno::EINTR,
         }
     }
@@ -110,7 +114,10 @@ struct OpenCall {
 
 impl OpenCall {
     fn is_change(&self) -> bool {
-        matches!(self.kind, CallKind::Mutation | CallKind::Create)
+        matches!(
+            self.kind,
+            CallKind::Mutation | CallKind::Create | CallKind::Writeback(_)
+        )
     }
 
     /// Whether this is a change that may still be applied, although a signal has made fused fail
@@ -261,8 +268,8 @@ impl Ops {
                 fail(reply, e);
             }
         };
-        // A killed process sends FLUSH without an INTERRUPT, so its signals are looked up anyway.
-        let must_examine = kind == CallKind::Close && self.processes.is_some();
+        let can_delay_exit = matches!(kind, CallKind::Close | CallKind::Writeback(_));
+        let must_examine = can_delay_exit && self.processes.is_some();
         let began = Instant::now();
         let call = OpenCall {
             pid,
@@ -348,26 +355,31 @@ impl Ops {
     }
 
     /// Looks up the pending signal of each request that is due for examination, and sets the
-    /// deadline at which that signal ends it.  With `wait yes` only a fatal signal counts, so a
-    /// request without one is examined again later.
+    /// deadline at which that signal ends it.  Without an INTERRUPT, or with `wait yes`, only a fatal
+    /// signal counts, so a request without one is examined again later.
     fn examine_calls(&self) {
         let now = Instant::now();
         let mut threads = Vec::new();
         for (id, call) in &mut lock(&self.calls.table).calls {
             if call.examine_at.take_if(|at| *at <= now).is_some() {
-                threads.push((*id, call.pid));
+                threads.push((*id, call.pid, call.kind));
             }
         }
-        for (id, pid) in threads {
-            let signal = self.processes.as_ref().and_then(|p| p.signal(pid));
+        for (id, pid, kind) in threads {
+            let signal = match kind {
+                CallKind::Writeback(ino) => {
+                    self.gives_up_writeback(ino).then_some(PendingSignal::Fatal)
+                }
+                CallKind::Close if self.must_let_exit(pid) => Some(PendingSignal::Fatal),
+                _ => self.processes.as_ref().and_then(|p| p.signal(pid)),
+            };
             let signal = signal.unwrap_or(PendingSignal::Other);
             let mut table = lock(&self.calls.table);
             let is_fatal = signal == PendingSignal::Fatal;
-            let call = table.calls.get_mut(&id);
-            let Some(call) = call.filter(|call| call.interrupted || is_fatal) else {
+            let Some(call) = table.calls.get_mut(&id) else {
                 continue;
             };
-            if self.mount.wait && !is_fatal {
+            if (self.mount.wait || !call.interrupted) && !is_fatal {
                 call.examine_at = Some(now + GRACE);
             } else {
                 call.deadline = call.kind.age_max(signal).map(|age| call.began + age);

@@ -32,6 +32,7 @@ pub mod data;
 mod dispatch;
 mod drain;
 pub mod errno;
+mod exiting;
 mod inflight;
 pub mod interrupt;
 mod invalidate;

@@ -15,11 +15,12 @@
 //! Decodes a WRITE request: the writing process, and whether the data come from the page cache.
 
 use super::Device;
-use crate::kernel::convert::{errno, sent_cred};
+use crate::kernel::convert::{call, errno, sent_cred};
 use crate::kernel::handover::is_resent;
 use crate::kernel::serial::Serial;
 use crate::ops::abandon::Changed;
 use crate::ops::data::WriteIn;
+use crate::ops::interrupt::CallKind;
 use crate::ops::{Caller, FilePos, Reply};
 use common::histogram::RequestClass as Class;
 use fuser::{OpenFlags, ReplyWrite, Request, WriteFlags};
@@ -89,10 +90,14 @@ impl Device {
         if appends && !mapped && is_resent(req) {
             return reply(Err(nix::errno::Errno::EIO));
         }
-        self.ops.write(
-            cred,
-            write,
-            self.interruptible_mutation(req, Changed::inode(at.ino), reply),
-        );
+        let kind = if mapped {
+            CallKind::Writeback(at.ino)
+        } else {
+            CallKind::Mutation
+        };
+        let reply = self
+            .ops
+            .interruptible_as(call(req), kind, Changed::inode(at.ino), reply);
+        self.ops.write(cred, write, reply);
     }
 }

@@ -209,6 +209,9 @@ impl Ops {
         if write.data.len() > IO_MAX {
             return reply(Err(Errno::EINVAL));
         }
+        if write.mapped && self.is_writeback_futile(write.at.ino) {
+            return self.fail_write(&write, FsError::Io, reply);
+        }
         if !self.throttle_write(deadline) {
             if lock(&self.state).absorb_index_writeback(&write) {
                 return reply(Ok(write.data.len() as u32));

@@ -116,7 +116,7 @@ impl Ops {
     }
 
     /// Fails the handles of `ino`, and then drops its pages, so that no mapping outlasts the loss.
-    fn lose_writeback(&self, ino: InodeNo) {
+    pub(in crate::ops) fn lose_writeback(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
         state.on_lost_writeback(ino);
         if let Some(inode) = state.inodes.get(ino) {

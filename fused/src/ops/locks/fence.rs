@@ -162,10 +162,12 @@ impl Ops {
 
     /// Of `ino`, or of all files, those that a fenced process may have mapped.
     fn fenced_mappings(&self, state: &mut State, ino: Option<InodeNo>) -> BTreeSet<InodeNo> {
-        let (handles, fences) = (&state.handles, &mut state.locks.fences);
+        let handles = &state.handles;
+        let fences = &mut state.locks.fences;
         let mut verdicts = HashMap::new();
         let fenced = handles.mappers(ino).filter(|&(fh, _, pid)| {
-            let (started, uid) = (handles.origin(fh).started, handles.user(fh));
+            let started = handles.origin(fh).started;
+            let uid = handles.user(fh);
             let suspect = Suspect { pid, started, uid };
             let covers =
                 || self.mount.fence_mount || fences.covers(suspect, self.processes.as_ref());

@@ -261,7 +261,9 @@ mod tests {
         let mut fences = Fences::default();
         let target = FenceTarget::Process(Holder::find(std::process::id(), None));
         for n in 0..count {
-            let (ino, fh, opened) = (InodeNo(n), Fh(n), OPENED + n);
+            let ino = InodeNo(n);
+            let fh = Fh(n);
+            let opened = OPENED + n;
             let origin = Origin {
                 opened,
                 ..Origin::default()

@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 impl Locks {
     /// Whether the lease on this node's locks is still running, so that no rival can have taken
     /// one.
-    pub(super) fn has_lease(&self) -> bool {
+    pub(in crate::ops) fn has_lease(&self) -> bool {
         self.lease.as_ref().is_some_and(|it| it.0 > boottime())
     }
 
