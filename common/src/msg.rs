@@ -30,11 +30,13 @@
 mod claim;
 mod describe;
 mod grant;
+mod health;
 mod parent;
 
 pub use claim::{Claim, MountKey};
 pub use describe::{Class, Description, Reads};
 pub use grant::CacheGrant;
+pub use health::{DIR_LOCKS_MAX, FENCED_MAX, FencedHolder, Hang};
 pub use parent::{FusedToParent, ParentToFused, ParentToRaftd, RaftdToParent};
 
 use crate::fs::{
@@ -72,8 +74,6 @@ pub const CHECKSUMS_AT_OPEN: u64 = 256;
 /// The socket buffer sizes of the two channels, in bytes.
 pub const CONTROL_BUF: usize = 1 << 20;
 pub const BULK_BUF: usize = 4 << 20;
-/// The most fenced holders that a mount reports.
-pub const FENCED_MAX: usize = 8;
 /// fused reports up to this many reads of backing files, once they have taken this long.
 pub const DISK_READS_MAX: usize = 64;
 pub const DISK_READ_INTERVAL: Duration = Duration::from_millis(100);
@@ -133,26 +133,11 @@ pub enum FusedToRaftd {
     WroteBack { ino: InodeNo, opened_at: u64 },
     /// The last handle of a file that `WroteBack` has named is closed.
     MappingClosed { ino: InodeNo },
-}
-
-/// A process that has lost its lock on `ino`, and whose descriptor is still open.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct FencedHolder {
-    /// 0 if the process is not known, or has exited.
-    pub pid: u32,
-    pub ino: InodeNo,
-    /// Set if the processes that have the descriptor cannot be found, so that all are fenced that
-    /// this user has started since it was opened.  0 stands for all users.
-    pub user: Option<u32>,
-}
-
-/// A sign that OpenBSD's kernel has a directory of the mount locked for good.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Hang {
-    /// The lookup process has been opening one directory for longer than any request may take.
-    LookupProcess,
-    /// The kernel has followed ".." to a vnode that it had reclaimed.
-    LockedVnode,
+    /// Answers ListDirLocks with up to DIR_LOCKS_MAX directories, each with the kind of its locks.
+    DirLocks {
+        number: u64,
+        locks: Vec<(InodeNo, LockKind)>,
+    },
 }
 
 /// What the system call behind an Open has got from its lookup of the inode.
@@ -577,6 +562,8 @@ pub enum RaftdToFused {
     Drain { number: u64, mappings: bool },
     /// Whether this node is a member of a cluster.  If not, no mutation can succeed.
     Member(bool),
+    /// Asks for the locks that the kernel has granted on directories of the mount.
+    ListDirLocks { number: u64 },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -653,6 +640,7 @@ message!(FusedToRaftd, 5, {
     FusedToRaftd::Fenced(..) => "IMSG_FENCED",
     FusedToRaftd::WroteBack { .. } => "IMSG_FS_WROTE_BACK",
     FusedToRaftd::MappingClosed { .. } => "IMSG_FS_MAPPING_CLOSED",
+    FusedToRaftd::DirLocks { .. } => "IMSG_DIR_LOCKS",
 }, bulk: FusedToRaftd::Req { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. }
    | FusedToRaftd::Retry { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. } => *len as usize);
 
@@ -686,6 +674,7 @@ message!(RaftdToFused, 6, {
     RaftdToFused::RecallGuard { .. } => "IMSG_FS_RECALL_GUARD",
     RaftdToFused::Drain { .. } => "IMSG_FS_DRAIN",
     RaftdToFused::Member(..) => "IMSG_MEMBER",
+    RaftdToFused::ListDirLocks { .. } => "IMSG_LIST_DIR_LOCKS",
 }, fd: RaftdToFused::Rep { result: Ok(FsRep::Opened { .. }), .. } | RaftdToFused::Backing { .. }
    | RaftdToFused::ReadLease { .. },
    bulk: RaftdToFused::Rep { result: Ok(FsRep::Data { len, .. }), .. } => *len as usize);

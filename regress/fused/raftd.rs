@@ -307,7 +307,7 @@ impl MockRaftd {
             match imsg.msg {
                 FusedToRaftd::Req { id, cred, op } => self.request(id, cred, op, data),
                 FusedToRaftd::Drained { number } => self.state().drained = number,
-                FusedToRaftd::Fenced(_) => {}
+                FusedToRaftd::Fenced(_) | FusedToRaftd::DirLocks { .. } => {}
                 FusedToRaftd::WroteBack { .. } | FusedToRaftd::MappingClosed { .. } => {}
                 FusedToRaftd::Invalidated { number } => self.state().invalidated = number,
                 // Lock requests never block in the mock.

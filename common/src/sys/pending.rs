@@ -13,10 +13,12 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Reads from /proc what a FUSE request does not say about the calling thread: its pending signals,
-//! its process and parent, its start time, its IDs and its supplementary groups.  Linux only.
+//! its process and parent, its start time, its IDs and its supplementary groups.
+//! Also the locks of which the kernel sends no request.  Linux only.
 
 use crate::fs::Cred;
 use crate::load::Process;
+use std::fs::File;
 use std::os::fd::{AsFd, BorrowedFd};
 
 /// The most urgent of a thread's pending signals.
@@ -115,14 +117,19 @@ impl Processes {
 
     /// Returns when the process started, in clock ticks since the boot; None if /proc hides it.
     ///
-    /// Unlike the other queries, this one can block while the process executes a program, which in
-    /// turn can wait for a FLUSH.  It is safe for a process that is waiting for another request.
+    /// On some kernels this blocks while the process executes a program, which in turn can wait for
+    /// a FLUSH.  It is safe for a process that is waiting for another request.
     pub fn start_time(&self, pid: u32) -> Option<u64> {
         /// Its position in proc_pid_stat(5), counted from the field after the name.
         const FIELD: usize = 19;
         let stat = self.read(&format!("{pid}/stat"))?;
         let (_, fields) = stat.rsplit_once(')')?;
         fields.split_whitespace().nth(FIELD)?.parse().ok()
+    }
+
+    /// Opens the kernel's table of file locks, proc_locks(5).
+    pub fn lock_table(&self) -> Option<File> {
+        self.open_file("locks")
     }
 
     /// Whether every thread of the machine is visible: no PID namespace or mount option hides one.
@@ -136,16 +143,20 @@ impl Processes {
         self.read(&format!("{thread}/status"))
     }
 
-    /// Reads the file at `path` below /proc as text; None if it is missing or hidden.
-    fn read(&self, path: &str) -> Option<String> {
+    fn open_file(&self, path: &str) -> Option<File> {
         use nix::fcntl::{OFlag, openat};
         use nix::sys::stat::Mode;
+        let fd = openat(&self.0, path, OFlag::O_CLOEXEC, Mode::empty());
+        fd.ok().map(File::from)
+    }
+
+    /// Reads the file at `path` below /proc as text; None if it is missing or hidden.
+    fn read(&self, path: &str) -> Option<String> {
         use std::io::Read;
-        let file = openat(&self.0, path, OFlag::O_CLOEXEC, Mode::empty()).ok()?;
         // Each SETATTR reads this.  With the buffer, and `take` to skip a query of the size, it
         // takes two system calls instead of ten.
         let mut text = Vec::with_capacity(4096);
-        let mut file = std::fs::File::from(file).take(u64::MAX);
+        let mut file = self.open_file(path)?.take(u64::MAX);
         file.read_to_end(&mut text).ok()?;
         // The thread's name may be any bytes.
         let lossy = |e: std::string::FromUtf8Error| String::from_utf8_lossy(e.as_bytes()).into();
@@ -193,6 +204,10 @@ impl Processes {
     }
 
     pub fn start_time(&self, _: u32) -> Option<u64> {
+        match *self {}
+    }
+
+    pub fn lock_table(&self) -> Option<File> {
         match *self {}
     }
 
@@ -329,7 +344,7 @@ mod tests {
         let open = |path: &str, flags| openat(&processes.0, path, flags, Mode::empty());
         let read = |path: &str| open(path, OFlag::O_RDONLY);
         let own = |what: &str| read(&format!("{}/{what}", std::process::id()));
-        let file = std::fs::File::open("/dev/null").unwrap();
+        let file = File::open("/dev/null").unwrap();
         assert!(own("status").is_ok());
         assert!(own(&format!("fd/{}", file.as_raw_fd())).is_err());
         assert!(own("root").is_err() && own("cwd").is_err());

@@ -46,7 +46,7 @@ pub(super) fn start(ops: &Arc<Ops>, mut reader: Reader, asker: impl Send + 'stat
 }
 
 /// Passes one message from raftd to its handler, after the ledger has recorded it for a reconnect.
-fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
+fn dispatch_raftd(ops: &Arc<Ops>, mut imsg: Imsg<RaftdToFused>) {
     let fd = imsg.fd.take();
     ops.control.ledger().note_received(&imsg.msg);
     match imsg.msg {
@@ -123,6 +123,7 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
         // raftd has lost an acknowledged change.
         RaftdToFused::Lost { ino } => lock(&ops.state).handles.fail(ino, None, FsError::Io),
         RaftdToFused::MeasureLoad { number, query } => ops.measure_load(number, query),
+        RaftdToFused::ListDirLocks { number } => ops.list_dir_locks(number),
         RaftdToFused::GetLatencies => {
             ops.control.send(&FusedToRaftd::Hang(ops.hang_cause()));
             ops.control

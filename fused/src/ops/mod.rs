@@ -39,6 +39,7 @@ mod invalidate;
 mod join;
 mod load;
 pub mod locks;
+mod mount_table;
 pub mod names;
 pub mod process_table;
 mod request;

@@ -145,6 +145,7 @@ impl Client {
             FusedToRaftd::Hang(hang) => self.set_hang(hang),
             FusedToRaftd::Traffic(traffic) => self.set_traffic(traffic),
             FusedToRaftd::Load { number, report } => self.on_load_measured(number, report),
+            FusedToRaftd::DirLocks { number, locks } => self.on_dir_locks(number, locks),
             FusedToRaftd::LeaseUse {
                 reads,
                 unpinned_opens,

@@ -67,7 +67,7 @@ impl Client {
     /// Has this fused count its requests for the duration of `query`, and returns its report with
     /// global inode numbers.  None if it is late.
     async fn measure_load(&self, query: Query) -> Option<Report> {
-        let number = self.mounts.next_load_query.fetch_add(1, Relaxed);
+        let number = self.mounts.next_query.fetch_add(1, Relaxed);
         let (sender, answer) = oneshot::channel();
         self.load.queries.lock().insert(number, sender);
         self.push(&RaftdToFused::MeasureLoad { number, query });

@@ -44,7 +44,7 @@ const RECENT_MAX: usize = 1024;
 /// The most pairs of a file and a mount that are reported.
 const CONFLICTS_MAX: usize = 32;
 /// The longest mount point in a report, so that all fit one message.
-const POINT_MAX: usize = 100;
+pub(super) const POINT_MAX: usize = 100;
 
 /// A value for each file and mount, with the time when it was set.
 type Table<T> = BTreeMap<(InodeNo, MappingWriter), (Instant, T)>;

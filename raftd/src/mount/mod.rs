@@ -40,6 +40,7 @@
 //! | `backlog` | mutations that wait for the pacing or for a permit |
 //! | `writeback` | the remote changes that the writeback of a mapping must not undo |
 //! | `mapping_conflicts` | files that two mounts change through mappings, without write locks |
+//! | `dir_locks` | the locks on directories, which only the kernel knows |
 //! | `group` | the group of a new inode |
 //! | `copy` | mutations that need copies of extents for a snapshot |
 //! | `snapshot` | reads of snapshots, for the snapshot mount and for dfsctl |
@@ -66,6 +67,7 @@ mod closed_locks;
 mod copy;
 mod dfsctl;
 mod dir_attrs;
+mod dir_locks;
 mod dir_path;
 mod drain;
 mod file_data;
@@ -192,7 +194,7 @@ pub struct Mounts {
     unlock_queries: UnlockQueries,
     /// Counts the requests of all dfsctl clients.
     meter: Meter,
-    next_load_query: AtomicU64,
+    next_query: AtomicU64,
 }
 
 /// The state that `dirty` mounts need.  They serve local state without a read barrier.
@@ -272,6 +274,7 @@ pub struct Client {
     unanswered: Unanswered,
     latency_queries: LatencyQueries,
     load: load::LoadState,
+    dir_lock_queries: dir_locks::DirLockQueries,
 }
 
 /// The handles of one inode in one mount.
@@ -334,7 +337,7 @@ impl Mounts {
             backlog_bytes: AtomicUsize::new(0),
             unlock_queries: UnlockQueries::new(first),
             meter: Meter::new(),
-            next_load_query: AtomicU64::new(first),
+            next_query: AtomicU64::new(first),
         })
     }
 
@@ -481,6 +484,7 @@ impl Mounts {
             unanswered: Unanswered::default(),
             latency_queries: LatencyQueries::default(),
             load: load::LoadState::default(),
+            dir_lock_queries: dir_locks::DirLockQueries::default(),
         });
         if let Some(key) = key {
             self.set_latest(key, &client);

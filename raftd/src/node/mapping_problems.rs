@@ -19,35 +19,16 @@
 //! each file is one problem, and no file name passes through a peer.
 
 use super::Node;
-use super::directories::display_path;
+use super::places::Places;
 use super::report::REPORT_TIMEOUT;
 use crate::fs::op::MASKED_SINCE;
 use crate::peer::wire::{MappingWriter, PeerMsg};
-use common::ctl::audit::shorten;
 use common::ctl::health::{CtlProblem, Severity::Warning};
 use common::fs::{InodeNo, NodeId};
 use futures_util::future::join_all;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-/// The most files that are named.
-const NAMED_MAX: usize = 8;
-/// The longest list of nodes and mount points, so that it fits a problem together with a path.
-const PLACES_MAX: usize = 230;
-
-/// The nodes that change a file, each with those of its mount points that are known to.
-type Writers = BTreeMap<NodeId, BTreeSet<String>>;
-
-/// Names a node, and its mount points if there are several.
-fn place((node, points): (NodeId, BTreeSet<String>)) -> String {
-    if points.len() < 2 {
-        return format!("node {node}");
-    }
-    format!("node {node} ({})", Vec::from_iter(points).join(", "))
-}
-
-fn problem(file: &str, writers: Writers) -> CtlProblem {
-    let places = Vec::from_iter(writers.into_iter().map(place)).join(", ");
-    let places = shorten(&places, PLACES_MAX);
+fn problem((file, places): (String, String)) -> CtlProblem {
     let text = format!("mapping: changed without a write lock on {places}: {file}");
     let remedy = "stop the programs that map it, check their data, and run them all on one mount; \
                   then run dfsctl reload on those nodes";
@@ -60,19 +41,13 @@ impl Node {
         let peers = self.consensus.peers.members().into_iter();
         let remote = join_all(peers.map(|id| self.ask_mapping_conflicts(id))).await;
         let own = self.mounts.mapping_conflicts.list();
-        let mut files = BTreeMap::<InodeNo, Writers>::new();
+        let mut files = BTreeMap::<InodeNo, Places>::new();
         for (ino, writer) in remote.into_iter().flatten().flatten().chain(own) {
             let points = files.entry(ino).or_default().entry(writer.node);
             points.or_default().extend(writer.point);
         }
-        let inodes = files.keys().copied().take(NAMED_MAX).filter(|_| is_root);
-        let store = self.consensus.store.clone();
-        let paths = self.paths.find(store, inodes.collect()).await;
-        let describe = |(ino, writers)| match paths.get(&ino) {
-            Some(path) => problem(&display_path(path), writers),
-            None => problem(&format!("inode {ino}"), writers),
-        };
-        files.into_iter().take(NAMED_MAX).map(describe).collect()
+        let named = self.name_places(files, is_root).await;
+        named.into_iter().map(problem).collect()
     }
 
     /// Asks peer `id` for the conflicts of its mounts; None if it does not answer, or may not know

@@ -34,6 +34,8 @@
 //! | `directories` | full quotas, and the remains of interrupted commands |
 //! | `lock_problems` | locks that block other mounts |
 //! | `mapping_problems` | files that several mounts change through mappings |
+//! | `dir_lock_problems` | directories that several mounts have locked |
+//! | `places` | names a file and the mounts that use it |
 //! | `paths` | finds the paths of inodes |
 //! | `privacy` | hiding file names from users other than root |
 //! | `survey` | the reports of all members, and the problems of the cluster |
@@ -48,6 +50,7 @@ mod applied;
 mod audit;
 mod control;
 pub mod daemon;
+mod dir_lock_problems;
 mod directories;
 mod free_space;
 mod hooks;
@@ -63,6 +66,7 @@ mod names;
 mod overview;
 pub mod parent;
 mod paths;
+mod places;
 mod privacy;
 mod prometheus;
 mod prospect;

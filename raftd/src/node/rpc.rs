@@ -157,6 +157,7 @@ async fn route(
         | PeerMsg::AnnounceChange(_)
         | PeerMsg::GiveUpOrphans { .. }
         | PeerMsg::AwaitApplied(_)
+        | PeerMsg::DirLocks
         | PeerMsg::AwaitUnlocks(_) => {
             let answer = answer_slow(node.clone(), peer, msg);
             return inbound.conn.reply_later(id, answer).await;
@@ -201,6 +202,7 @@ async fn route(
         | PeerMsg::MarginRep(_)
         | PeerMsg::MappingConflictsRep(_)
         | PeerMsg::Progress(_)
+        | PeerMsg::DirLocksRep(_)
         | PeerMsg::OverviewRep { .. }
         | PeerMsg::EarlyCommit { .. }
         | PeerMsg::VerifyRep(_)
@@ -247,6 +249,7 @@ async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<Peer
             excluded.map(PeerMsg::ChangeAnnounced)
         }
         PeerMsg::AwaitApplied(index) => Some(PeerMsg::Progress(node.mounts.progress(index).await)),
+        PeerMsg::DirLocks => Some(PeerMsg::DirLocksRep(node.mounts.dir_locks().await)),
         PeerMsg::CanReach(node) => Some(PeerMsg::CanReachRep(peers.is_reachable(node).await)),
         PeerMsg::Locate(addr) => peers.locate(peer, addr).await.map(PeerMsg::Located),
         PeerMsg::Margin(demand) => Some(PeerMsg::MarginRep(node.own_margin(demand))),

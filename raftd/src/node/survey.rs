@@ -65,16 +65,18 @@ impl Node {
     /// The records of dfsctl health: each member, then all problems, the most severe first, then
     /// the figures of the snapshots.
     pub async fn show_health(self: &Arc<Self>, is_root: bool) -> Vec<CtlRep> {
-        let ((members, own), directories, locks, mappings) = tokio::join!(
+        let ((members, own), directories, locks, mappings, dir_locks) = tokio::join!(
             self.survey(true),
             self.directory_problems(is_root),
             self.lock_problems(is_root),
-            self.mapping_problems(is_root)
+            self.mapping_problems(is_root),
+            self.dir_lock_problems(is_root)
         );
         let mut problems = own.file_system;
         problems.extend(directories);
         problems.extend(locks);
         problems.extend(mappings);
+        problems.extend(dir_locks);
         let metrics = self.consensus.metrics();
         if let Some(leader) = members
             .iter()

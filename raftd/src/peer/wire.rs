@@ -34,6 +34,7 @@ use common::ctl::margin::{Demand, Margin};
 use common::ctl::{CtlSync, MemberRole};
 use common::fs::{FsError, InodeNo, NodeId};
 use common::load;
+use common::lock::LockKind;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -246,6 +247,16 @@ pub enum PeerMsg {
     /// Since version 20: asks for Progress once this entry is applied (raft/pacing/poll.rs).
     AwaitApplied(u64),
     Progress(Progress),
+    /// Since version 20: asks for the locks on directories of the receiver's mounts.
+    DirLocks,
+    DirLocksRep(Vec<MountDirLocks>),
+}
+
+/// The locks that a kernel has granted on the directories of one mount (mount/dir_locks.rs).
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct MountDirLocks {
+    pub point: String,
+    pub locks: Vec<(InodeNo, LockKind)>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -24,9 +24,10 @@
 //! owners.rs has the table.  The mount also takes locks of its own, for running programs (exec.rs)
 //! and for SQLite databases in WAL mode (sqlite.rs).
 //!
-//! Locks on directories never arrive here: fuse_dir_operations has no lock method.
+//! Locks on directories never arrive here, and can only be reported (directories.rs).
 
 mod acquire;
+mod directories;
 mod exec;
 mod fence;
 mod fence_table;

@@ -68,6 +68,11 @@ impl DirStreams {
         handles.find_map(|(fh, (by, _))| (*by == opener).then_some(*fh))
     }
 
+    /// Whether the kernel has a handle of any directory.
+    pub fn has_any(&self) -> bool {
+        !self.saved.is_empty()
+    }
+
     pub fn is_open(&self, dir: InodeNo) -> bool {
         self.table.get(&dir).is_some_and(|d| !d.readers.is_empty())
     }

@@ -73,6 +73,10 @@ pub(super) struct Names {
 }
 
 impl Names {
+    pub(super) fn has_open_dirs(&self) -> bool {
+        self.dir_streams.has_any()
+    }
+
     /// `lookups` is the socket to the lookup process.
     pub fn new(lookups: Option<File>) -> Names {
         Names {

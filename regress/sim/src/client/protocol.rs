@@ -434,6 +434,10 @@ impl Protocol {
                 self.notify(FusedToRaftd::Unlocked { number });
             }
             RaftdToFused::GetLatencies => self.notify(FusedToRaftd::Latencies(Box::default())),
+            RaftdToFused::ListDirLocks { number } => {
+                let locks = Vec::new();
+                self.notify(FusedToRaftd::DirLocks { number, locks });
+            }
             // The others concern caches, and writes that are acknowledged before their reply.
             _ => {}
         }

@@ -43,7 +43,6 @@ use crate::util::lock;
 use common::fs::{Cred, FsError, InodeNo};
 use common::lookup::{PATH_LEN_MAX, STALE};
 use common::msg::{FsOp, FsRep};
-use std::io::{BufRead, BufReader, Seek};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -197,17 +196,7 @@ impl Ops {
     pub(in crate::ops::names) fn find_mount(&self, ino: InodeNo) -> Option<Vec<u8>> {
         lock(&self.state).inodes.is_dir(ino).then_some(())?;
         let dir = self.cached_path(self.mount.point.as_os_str().as_encoded_bytes(), ino)?;
-        let dir = Vec::from_iter(dir.into_iter().flat_map(|byte| match byte {
-            b' ' | b'\t' | b'\n' | b'\\' => format!("\\{byte:03o}").into_bytes(),
-            _ => vec![byte],
-        }));
-        let mut table = lock(self.mountinfo.get()?);
-        table.rewind().ok()?;
-        let lines = BufReader::new(&*table).split(b'\n');
-        lines.map_while(Result::ok).find(|line| {
-            let point = line.split(|byte| *byte == b' ').nth(4).unwrap_or_default();
-            matches!(point.strip_prefix(&*dir), Some([] | [b'/', ..]))
-        })
+        self.mount_within(&dir)
     }
 
     /// If there are mounts at or below directory `ino`, stops the lookups of its old name before it
