@@ -132,7 +132,7 @@ def health_reports_a_fenced_node():
 
 
 def the_remedies_end_the_fences():
-    """One holder is alive.  The other was flock(1), and has left its descriptor to a shell."""
+    """One holder is alive.  The other was a shell, and has left its descriptor to a child."""
     volume = f"{CLUSTER}/n1/volume"
     os.mkdir(volume)
     with open(f"{CLUSTER}/n1/conf", "a") as conf:
@@ -142,7 +142,10 @@ def the_remedies_end_the_fences():
     for name in "alive", "bequeathed":
         put(f"{A}/{name}", b"")
     alive = subprocess.Popen(["flock", "-F", f"{A}/alive", "cat"], stdin=subprocess.PIPE)
-    heir = subprocess.Popen(["sh", "-c", f"exec 9>>{volume}/bequeathed; flock 9; exec cat"], stdin=subprocess.PIPE)
+    script = f"exec 9>>{volume}/bequeathed 8<&0; flock 9; cat <&8 & echo $!"
+    parent = subprocess.Popen(["sh", "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    heir = int(parent.stdout.readline())
+    parent.wait()
     eventually(lambda: len(holders(2)) == 2)
     ctl("cut", 1)
     take("alive")
@@ -151,9 +154,9 @@ def the_remedies_end_the_fences():
     (pid,) = remedy(3, "fenced", "on that node, end or restart that process: kill {}")
     (find,) = remedy(3, "fenced", "on that node, end the processes that this lists: {}")
     listed = shell(1, f"kill {pid}; {find}")
-    same(listed.split(), [str(heir.pid)])
-    heir.terminate()
-    same([alive.wait(), heir.wait()], [-signal.SIGTERM] * 2)
+    same(listed.split(), [str(heir)])
+    os.kill(heir, signal.SIGTERM)
+    same(alive.wait(), -signal.SIGTERM)
     healthy(1, 2, 3)
     end_all()
 
