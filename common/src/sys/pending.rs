@@ -13,10 +13,12 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Reads from /proc what a FUSE request does not say about the calling thread: its pending signals,
-//! its process, its start time, its IDs and its supplementary groups.  Linux only.
+//! its process and parent, its start time, its IDs and its supplementary groups.
+//! Also the locks of which the kernel sends no request.  Linux only.
 
 use crate::fs::Cred;
 use crate::load::Process;
+use std::fs::File;
 use std::os::fd::{AsFd, BorrowedFd};
 
 /// The most urgent of a thread's pending signals.
@@ -78,6 +80,13 @@ impl Processes {
         signal(&self.status(thread)?)
     }
 
+    /// Whether the thread has begun to exit, and so has given up its memory.
+    pub fn is_exiting(&self, thread: u32) -> bool {
+        let status = self.status(thread);
+        status
+            .is_some_and(|it| field(&it, "VmSize").is_none() && field(&it, "Kthread") != Some("1"))
+    }
+
     /// Returns the thread's supplementary groups; None if /proc hides them.
     pub fn groups(&self, thread: u32) -> Option<Vec<u32>> {
         groups(&self.status(thread)?)
@@ -100,13 +109,27 @@ impl Processes {
         Some(Process::new(pid, field(&status, "Name")?.as_bytes()))
     }
 
+    /// Returns the parent of a process, or 0 if it has none in this PID namespace.  None if /proc
+    /// hides the process, or it has exited.
+    pub fn parent(&self, pid: u32) -> Option<u32> {
+        parent(&self.status(pid)?)
+    }
+
     /// Returns when the process started, in clock ticks since the boot; None if /proc hides it.
+    ///
+    /// On some kernels this blocks while the process executes a program, which in turn can wait for
+    /// a FLUSH.  It is safe for a process that is waiting for another request.
     pub fn start_time(&self, pid: u32) -> Option<u64> {
         /// Its position in proc_pid_stat(5), counted from the field after the name.
         const FIELD: usize = 19;
         let stat = self.read(&format!("{pid}/stat"))?;
         let (_, fields) = stat.rsplit_once(')')?;
         fields.split_whitespace().nth(FIELD)?.parse().ok()
+    }
+
+    /// Opens the kernel's table of file locks, proc_locks(5).
+    pub fn lock_table(&self) -> Option<File> {
+        self.open_file("locks")
     }
 
     /// Whether every thread of the machine is visible: no PID namespace or mount option hides one.
@@ -120,16 +143,20 @@ impl Processes {
         self.read(&format!("{thread}/status"))
     }
 
-    /// Reads the file at `path` below /proc as text; None if it is missing or hidden.
-    fn read(&self, path: &str) -> Option<String> {
+    fn open_file(&self, path: &str) -> Option<File> {
         use nix::fcntl::{OFlag, openat};
         use nix::sys::stat::Mode;
+        let fd = openat(&self.0, path, OFlag::O_CLOEXEC, Mode::empty());
+        fd.ok().map(File::from)
+    }
+
+    /// Reads the file at `path` below /proc as text; None if it is missing or hidden.
+    fn read(&self, path: &str) -> Option<String> {
         use std::io::Read;
-        let file = openat(&self.0, path, OFlag::O_CLOEXEC, Mode::empty()).ok()?;
         // Each SETATTR reads this.  With the buffer, and `take` to skip a query of the size, it
         // takes two system calls instead of ten.
         let mut text = Vec::with_capacity(4096);
-        let mut file = std::fs::File::from(file).take(u64::MAX);
+        let mut file = self.open_file(path)?.take(u64::MAX);
         file.read_to_end(&mut text).ok()?;
         // The thread's name may be any bytes.
         let lossy = |e: std::string::FromUtf8Error| String::from_utf8_lossy(e.as_bytes()).into();
@@ -156,6 +183,10 @@ impl Processes {
         match *self {}
     }
 
+    pub fn is_exiting(&self, _: u32) -> bool {
+        match *self {}
+    }
+
     pub fn groups(&self, _: u32) -> Option<Vec<u32>> {
         match *self {}
     }
@@ -168,7 +199,15 @@ impl Processes {
         match *self {}
     }
 
+    pub fn parent(&self, _: u32) -> Option<u32> {
+        match *self {}
+    }
+
     pub fn start_time(&self, _: u32) -> Option<u64> {
+        match *self {}
+    }
+
+    pub fn lock_table(&self) -> Option<File> {
         match *self {}
     }
 
@@ -192,6 +231,17 @@ fn cred(status: &str) -> Option<Cred> {
     let uid = id("Uid")?;
     let gid = id("Gid")?;
     (field(status, "Kthread") != Some("1")).then_some(Cred { uid, gid })
+}
+
+/// The parent in the text of /proc/PID/status; None for a zombie.  A process whose first thread has
+/// exited has that state too, but has further threads.
+#[cfg(not(target_os = "openbsd"))]
+fn parent(status: &str) -> Option<u32> {
+    let has_exited = field(status, "State")?.starts_with(['Z', 'X']);
+    if has_exited && matches!(field(status, "Threads")?, "0" | "1") {
+        return None;
+    }
+    field(status, "PPid")?.parse().ok()
 }
 
 #[cfg(not(target_os = "openbsd"))]
@@ -232,6 +282,15 @@ mod tests {
         assert_eq!(cred(status), Some(Cred { uid: 4, gid: 8 }));
         assert_eq!(cred(&format!("{status}Kthread:\t1\n")), None);
         assert_eq!(cred("Uid:\t1\t2\t3\t4\n"), None);
+    }
+
+    #[test]
+    fn a_zombie_has_no_parent() {
+        let status = |state, threads| format!("State:\t{state}\nPPid:\t7\nThreads:\t{threads}\n");
+        assert_eq!(parent(&status("S (sleeping)", 1)), Some(7));
+        assert_eq!(parent(&status("Z (zombie)", 2)), Some(7));
+        assert_eq!(parent(&status("Z (zombie)", 1)), None);
+        assert_eq!(parent("PPid:\t7\n"), None);
     }
 
     #[test]
@@ -285,7 +344,7 @@ mod tests {
         let open = |path: &str, flags| openat(&processes.0, path, flags, Mode::empty());
         let read = |path: &str| open(path, OFlag::O_RDONLY);
         let own = |what: &str| read(&format!("{}/{what}", std::process::id()));
-        let file = std::fs::File::open("/dev/null").unwrap();
+        let file = File::open("/dev/null").unwrap();
         assert!(own("status").is_ok());
         assert!(own(&format!("fd/{}", file.as_raw_fd())).is_err());
         assert!(own("root").is_err() && own("cwd").is_err());

@@ -161,6 +161,7 @@ async fn route(
         | PeerMsg::AnnounceChange(_)
         | PeerMsg::GiveUpOrphans { .. }
         | PeerMsg::AwaitApplied(_)
+        | PeerMsg::DirLocks
         | PeerMsg::AwaitUnlocks(_) => {
             let answer = answer_slow(node.clone(), peer, msg);
             return inbound.conn.reply_later(id, answer).await;
@@ -207,6 +208,7 @@ async fn route(
         | PeerMsg::Progress(_)
         | PeerMsg::ServiceRenewed
         | PeerMsg::ServiceEnded(_)
+        | PeerMsg::DirLocksRep(_)
         | PeerMsg::OverviewRep { .. }
         | PeerMsg::EarlyCommit { .. }
         | PeerMsg::VerifyRep(_)
@@ -253,6 +255,7 @@ async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<Peer
             excluded.map(PeerMsg::ChangeAnnounced)
         }
         PeerMsg::AwaitApplied(index) => Some(PeerMsg::Progress(node.mounts.progress(index).await)),
+        PeerMsg::DirLocks => Some(PeerMsg::DirLocksRep(node.mounts.dir_locks().await)),
         PeerMsg::CanReach(node) => Some(PeerMsg::CanReachRep(peers.is_reachable(node).await)),
         PeerMsg::Locate(addr) => peers.locate(peer, addr).await.map(PeerMsg::Located),
         PeerMsg::Margin(demand) => Some(PeerMsg::MarginRep(node.own_margin(demand))),
