@@ -81,7 +81,7 @@ pub struct Address {
     pub ip: IpAddr,
     /// The length of its network prefix, in bits.
     pub prefix: u8,
-    /// None: the interface whose network contains `ip`.
+    /// None: the interface through which this node reaches `ip`.
     pub interface: Option<String>,
 }
 
@@ -160,7 +160,7 @@ pub enum ParentToService {
     Detached,
     /// Stop the service, hand it over and exit.
     Leave,
-    /// Leave the service as it is, send Suspended and exit.
+    /// Leave the service as it is, and send Suspended.
     Suspend,
 }
 
@@ -172,7 +172,12 @@ pub enum ServiceToParent {
     Detach,
     /// End the volume at once, with its waiting calls.  Answered with Detached.
     Abort,
+    /// The last message.  With a grant, the process stays until the parent kills it for a successor,
+    /// or else removes the addresses when the lease ends.
     Suspended(Legacy),
+    /// The end of the lease, on the boot clock.  The parent then aborts the volume by itself, in case
+    /// this process is frozen, or waits in the kernel for that very volume.
+    Lease(Duration),
 }
 
 /// After `ServiceStatus::is_leaving`, raftd closes the channel once the cluster knows of that.
@@ -214,6 +219,7 @@ message!(ServiceToParent, 27, {
     ServiceToParent::Detach => "IMSG_SERVICE_DETACH",
     ServiceToParent::Abort => "IMSG_SERVICE_ABORT",
     ServiceToParent::Suspended(..) => "IMSG_SERVICE_SUSPENDED",
+    ServiceToParent::Lease(..) => "IMSG_SERVICE_LEASE",
 });
 
 message!(RaftdToService, 28, {

@@ -46,6 +46,7 @@
 //! |                | `service`            | if it may run: starting, running, stopping, unknown  |
 //! |                | `fence`, `until`     | unless unknown: its grant, and the end of its lease  |
 //! |                |                      | in milliseconds on the boot clock                    |
+//! |                | `guard`              | the pid of its last process, if that still exists    |
 //!
 //! Children still run only if the reader has announced `preflight::INHERITS_CHILDREN`.
 //!
@@ -99,8 +100,8 @@ pub struct InheritedMount {
     pub covered: Covered,
     pub dead_below: usize,
     pub options: MountOptions,
-    /// For a volume: the state of its service.
-    pub legacy: Legacy,
+    /// For a volume.
+    pub service: Option<InheritedService>,
 }
 
 /// What is passed on of a `Session`.
@@ -148,38 +149,60 @@ fn encode_child(name: &str, child: &InheritedChild) -> String {
     format!("{name}={} channel={}", child.pid, child.channel.as_raw_fd())
 }
 
-/// The fields for the state of a service, each after a space.
-fn encode_legacy(legacy: Legacy) -> String {
-    let Grant {
-        fence,
-        until,
-        phase,
-    } = match legacy {
-        Legacy::Nothing => return String::new(),
-        Legacy::Unknown => return " service=unknown".into(),
-        Legacy::Grant(grant) => grant,
-    };
-    let phase = match phase {
-        Phase::Starting => "starting",
-        Phase::Running => "running",
-        Phase::Stopping => "stopping",
-    };
-    format!(" service={phase} fence={fence} until={}", until.as_millis())
+/// What the process of a service has left for its successor.
+#[derive(Clone, Copy)]
+pub struct InheritedService {
+    pub legacy: Legacy,
+    /// That process, if it still exists.  It removes the addresses when the lease ends.
+    pub guard: Option<Pid>,
 }
 
-fn decode_legacy(fields: &Fields) -> Result<Legacy, String> {
-    let phase = match fields.parse::<String>("service").as_deref() {
-        Err(_) => return Ok(Legacy::Nothing),
-        Ok("starting") => Phase::Starting,
-        Ok("running") => Phase::Running,
-        Ok("stopping") => Phase::Stopping,
-        Ok(_) => return Ok(Legacy::Unknown),
-    };
-    Ok(Legacy::Grant(Grant {
-        fence: fields.parse("fence")?,
-        until: Duration::from_millis(fields.parse("until")?),
-        phase,
-    }))
+impl InheritedService {
+    /// Its fields, each after a space.
+    fn encode(self) -> String {
+        let guard = self
+            .guard
+            .map_or(String::new(), |pid| format!(" guard={pid}"));
+        let Grant {
+            fence,
+            until,
+            phase,
+        } = match self.legacy {
+            Legacy::Nothing => return String::new(),
+            Legacy::Unknown => return format!(" service=unknown{guard}"),
+            Legacy::Grant(grant) => grant,
+        };
+        let phase = match phase {
+            Phase::Starting => "starting",
+            Phase::Running => "running",
+            Phase::Stopping => "stopping",
+        };
+        format!(
+            " service={phase} fence={fence} until={}{guard}",
+            until.as_millis()
+        )
+    }
+
+    fn decode(fields: &Fields) -> Result<Option<InheritedService>, String> {
+        let grant = |phase| -> Result<Legacy, String> {
+            let fence = fields.parse("fence")?;
+            let until = Duration::from_millis(fields.parse("until")?);
+            Ok(Legacy::Grant(Grant {
+                fence,
+                until,
+                phase,
+            }))
+        };
+        let legacy = match fields.parse::<String>("service").as_deref() {
+            Err(_) => return Ok(None),
+            Ok("starting") => grant(Phase::Starting)?,
+            Ok("running") => grant(Phase::Running)?,
+            Ok("stopping") => grant(Phase::Stopping)?,
+            Ok(_) => Legacy::Unknown,
+        };
+        let guard = fields.pid("guard").ok();
+        Ok(Some(InheritedService { legacy, guard }))
+    }
 }
 
 pub enum Status {
@@ -289,14 +312,17 @@ impl Fields {
         }
     }
 
+    fn pid(&self, name: &str) -> Result<Pid, String> {
+        // kill(2) takes other numbers for groups of processes.
+        let pid = Some(self.parse(name)?).filter(|pid| *pid > 1);
+        Ok(Pid::from_raw(pid.ok_or_else(|| self.invalid(name))?))
+    }
+
     /// Returns the child process whose pid is in the field `name`, and takes ownership of its
     /// channel.
     fn child(&self, name: &str) -> Result<InheritedChild, String> {
-        // kill(2) takes other numbers for groups of processes.
-        let pid = Some(self.parse(name)?).filter(|pid| *pid > 1);
-        let pid = Pid::from_raw(pid.ok_or_else(|| self.invalid(name))?);
         Ok(InheritedChild {
-            pid,
+            pid: self.pid(name)?,
             channel: self.fd("channel")?,
         })
     }
@@ -362,7 +388,9 @@ impl InheritedMount {
             self.dead_below,
             escape(&self.options.subtree),
             flags.join(","),
-            encode_legacy(self.legacy)
+            self.service
+                .map(InheritedService::encode)
+                .unwrap_or_default()
         )
     }
 
@@ -390,7 +418,7 @@ impl InheritedMount {
                 subtree: fields.bytes("subtree")?.into(),
                 flags: flags.split_terminator(',').map(String::from).collect(),
             },
-            legacy: decode_legacy(fields)?,
+            service: InheritedService::decode(fields)?,
         })
     }
 }

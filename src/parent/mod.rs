@@ -56,7 +56,7 @@ use common::conf::{Conf, Mount, MountId, Secret};
 use common::log::{self, reason};
 use common::msg::{MountKey, RaftdToParent};
 use common::proc;
-use common::service::{Legacy, ParentToService};
+use common::service::ParentToService;
 use common::sys::daemon;
 use common::sys::poll::{PollFd, PollFlags};
 use common::sys::privilege::User;
@@ -281,9 +281,9 @@ impl Parent {
             conf,
         };
         let old = inherited.iter().flat_map(|it| &it.mounts);
-        let legacies = BTreeMap::from_iter(old.map(|m| (m.point.clone(), m.legacy)));
+        let services = BTreeMap::from_iter(old.map(|m| (m.point.clone(), m.service)));
         let replaced = inherited.map_or(Vec::new(), |inherited| parent.adopt(inherited));
-        parent.configure_services(|it| legacies.get(&it.point).copied().unwrap_or(Legacy::Nothing));
+        parent.configure_services(|it| *services.get(&it.point)?);
         match listener {
             Some(listener) => parent.send_startup(listener)?,
             None => parent.enter_settle_phase(Exec::Done),

@@ -23,7 +23,6 @@ use crate::{config, mount, setup};
 use common::conf::{Conf, Mount, MountId, Peer};
 use common::ctl::CtlResult;
 use common::fs::NodeId;
-use common::service::Legacy;
 use common::{log_info, log_warnx};
 use std::time::{Duration, Instant};
 
@@ -67,7 +66,7 @@ impl Parent {
         }
         self.send_config();
         let mounts = self.reload_mounts(&old.mounts);
-        self.configure_services(|_| Legacy::Nothing);
+        self.configure_services(|_| None);
         self.reloads.push(Reload {
             client,
             confirmed: false,

@@ -285,7 +285,7 @@ impl Parent {
     fn collect_inherited(&mut self) -> Result<Inherited, String> {
         let mut mounts = Vec::new();
         for m in &self.conf.mounts {
-            let legacy = self.service_legacy(m.id);
+            let service = self.inherited_service(m.id);
             let Some(slot) = self.mounts.get_mut(&m.id) else {
                 continue;
             };
@@ -295,7 +295,7 @@ impl Parent {
                 covered: slot.covered,
                 dead_below: slot.dead_below,
                 options: MountOptions::of(m),
-                legacy,
+                service,
             });
         }
         let file = std::path::absolute(&self.options.file);

@@ -18,7 +18,7 @@
 //! Each grant gets a new kernel mount, so the descriptors of an earlier one stay dead.  A volume that
 //! is lost is not replaced: the service process hears of it, and gives up the service.
 
-use super::inherit::MountOptions;
+use super::inherit::{InheritedService, MountOptions};
 use super::slot::{AfterStop, Slot};
 use super::{Exec, Parent, Stop};
 use crate::child::Child;
@@ -28,9 +28,10 @@ use common::conf::{Conf, MountId};
 use common::log::reason;
 use common::log_warnx;
 use common::msg::ParentToRaftd;
-use common::proc::{Exit, Pid};
+use common::proc::{self, Exit, Pid};
 use common::service::{Legacy, ParentToService, Service, ServiceToParent};
-use common::sys::poll::PollFd;
+use common::sys::poll::{PollFd, boottime};
+use common::sys::signal::Signal;
 use common::sys::socket::socketpair;
 use std::time::{Duration, Instant};
 
@@ -58,6 +59,10 @@ pub struct ServiceSlot {
     kill_at: Option<Instant>,
     /// What the next process will find.
     legacy: Legacy,
+    /// A process that has left its grant to the next one, and guards the addresses until then.
+    guard: Option<Pid>,
+    /// The end of the lease, on the boot clock.
+    until: Duration,
     volume: Volume,
     /// The present raftd has a channel to the process.
     is_connected: bool,
@@ -72,8 +77,12 @@ fn is_same(old: &Service, new: &Service) -> bool {
 }
 
 impl ServiceSlot {
-    fn new(service: &Service, mount: MountId, legacy: Legacy) -> ServiceSlot {
-        let is_held = matches!(legacy, Legacy::Grant(_));
+    fn new(service: &Service, mount: MountId, inherited: Option<InheritedService>) -> ServiceSlot {
+        let legacy = inherited.map_or(Legacy::Nothing, |it| it.legacy);
+        let (volume, until) = match legacy {
+            Legacy::Grant(grant) => (Volume::Attached, grant.until),
+            Legacy::Nothing | Legacy::Unknown => (Volume::Unwanted, Duration::ZERO),
+        };
         ServiceSlot {
             service: service.clone(),
             mount,
@@ -81,14 +90,16 @@ impl ServiceSlot {
             start_at: Instant::now(),
             kill_at: None,
             legacy,
-            volume: if is_held {
-                Volume::Attached
-            } else {
-                Volume::Unwanted
-            },
+            guard: inherited.and_then(|it| it.guard),
+            until,
+            volume,
             is_connected: false,
             is_retired: false,
         }
+    }
+
+    fn pid(&self) -> Option<Pid> {
+        self.process.as_ref().map(|it| it.pid)
     }
 
     fn send(&mut self, msg: ParentToService) {
@@ -107,11 +118,23 @@ impl ServiceSlot {
     fn spawn(&mut self, node_name: &str, debug: bool) -> Result<(), String> {
         self.start_at = Instant::now() + START_INTERVAL;
         self.process = Some(Child::start_dfsd("service", FLAG, debug)?);
+        if let Some(guard) = self.guard.take() {
+            let _ = proc::kill(guard, Signal::SIGKILL);
+        }
         self.is_connected = false;
         self.reconf(node_name);
         let legacy = std::mem::replace(&mut self.legacy, Legacy::Unknown);
         self.send(ParentToService::Startup(legacy));
         Ok(())
+    }
+
+    /// The time until the volume must be aborted, if it has a lease.
+    fn lease_left(&self) -> Option<Duration> {
+        let is_mounted = matches!(self.volume, Volume::Attaching | Volume::Attached);
+        is_mounted.then(|| {
+            self.until
+                .saturating_sub(boottime().unwrap_or(Duration::MAX))
+        })
     }
 
     /// Sends Leave or Suspend, and limits the time until the exit.
@@ -126,7 +149,7 @@ impl ServiceSlot {
 impl Parent {
     /// Brings the slots in line with the configuration.  `inherited` has what the previous parent's
     /// processes have left, by mount point.
-    pub fn configure_services(&mut self, inherited: impl Fn(&Service) -> Legacy) {
+    pub fn configure_services(&mut self, inherited: impl Fn(&Service) -> Option<InheritedService>) {
         for slot in self.services.iter_mut().filter(|slot| !slot.is_retired) {
             if let Some(new) = self
                 .conf
@@ -180,12 +203,15 @@ impl Parent {
     }
 
     /// What the process of the service with this volume has left for the next one.
-    pub fn service_legacy(&self, mount: MountId) -> Legacy {
+    pub fn inherited_service(&self, mount: MountId) -> Option<InheritedService> {
         let slot = self
             .services
             .iter()
             .find(|it| it.mount == mount && !it.is_retired);
-        slot.map_or(Legacy::Nothing, |slot| slot.legacy)
+        slot.map(|slot| InheritedService {
+            legacy: slot.legacy,
+            guard: slot.guard,
+        })
     }
 
     /// Handles the messages of the processes, follows their volumes, and starts missing processes.
@@ -193,6 +219,9 @@ impl Parent {
         let mut slots = std::mem::take(&mut self.services);
         for slot in &mut slots {
             self.dispatch_service(slot);
+            if slot.lease_left() == Some(Duration::ZERO) {
+                self.abort_volume(slot);
+            }
             self.follow_volume(slot);
             if let Some(process) = slot
                 .process
@@ -223,9 +252,13 @@ impl Parent {
         self.services = slots;
     }
 
-    /// Whether to start a process for `slot`.  In a shutdown, only a running service needs one.
+    /// Whether to start a process for `slot`.  In a shutdown, only a service that may run needs one.
     fn needs_process(&self, slot: &ServiceSlot) -> bool {
-        let is_wanted = self.stop == Stop::No || matches!(slot.legacy, Legacy::Grant(_));
+        let is_wanted = match self.stop {
+            Stop::No => true,
+            Stop::Services(_) => slot.legacy != Legacy::Nothing,
+            Stop::Mounts(_) | Stop::Raftd => false,
+        };
         let is_idle = slot.process.is_none() && slot.volume != Volume::Detaching;
         is_wanted && is_idle && self.restart.is_none() && self.may_look_up_paths()
     }
@@ -265,7 +298,12 @@ impl Parent {
             .unwrap_or_default()
         {
             match msg {
-                ServiceToParent::Suspended(legacy) => slot.legacy = legacy,
+                ServiceToParent::Suspended(legacy) => {
+                    slot.legacy = legacy;
+                    slot.guard = slot.process.take().map(|it| it.pid);
+                    slot.kill_at = None;
+                }
+                ServiceToParent::Lease(until) => slot.until = until,
                 // Its mount may be that of another slot by now.
                 _ if slot.is_retired => slot.send(ParentToService::Detached),
                 ServiceToParent::Attach => slot.volume = Volume::Wanted,
@@ -278,6 +316,8 @@ impl Parent {
     fn abort_volume(&mut self, slot: &mut ServiceSlot) {
         if slot.volume != Volume::Unwanted {
             slot.volume = Volume::Detaching;
+            // A suspended grant ends with its volume.
+            slot.legacy = Legacy::Unknown;
             self.mount_abort(slot.mount);
         }
     }
@@ -338,7 +378,8 @@ impl Parent {
         };
         let deadline = |slot: &ServiceSlot| {
             let start = (self.needs_process(slot) && !is_blocked(slot)).then_some(slot.start_at);
-            slot.kill_at.or(start)
+            let abort = slot.lease_left().map(|left| Instant::now() + left);
+            [slot.kill_at, start, abort].into_iter().flatten().min()
         };
         self.services.iter().filter_map(deadline).min()
     }
@@ -371,19 +412,22 @@ impl Parent {
     /// Handles the exit of `pid` if it is a service process.  Unless that has left its grant to a
     /// successor, nothing enforces the lease any more, so the volume ends.
     pub fn service_exited(&mut self, pid: Pid, exit: Exit) {
-        let has_pid = |slot: &ServiceSlot| slot.process.as_ref().is_some_and(|p| p.pid == pid);
+        let has_pid = |slot: &ServiceSlot| slot.guard == Some(pid) || slot.pid() == Some(pid);
         let Some(at) = self.services.iter().position(has_pid) else {
             return;
         };
         let mut slot = self.services.remove(at);
         self.dispatch_service(&mut slot);
         slot.kill_at = None;
+        let was_suspended = slot.guard.take().is_some();
         if let Some(Err(e)) = slot.process.take().map(|mut it| it.await_exec()) {
             log_warnx!("service {}: {e}", slot.service.name);
         } else if exit != Exit::Exited(0) {
             log_warnx!("lost child: service {} {exit}", slot.service.name);
+        } else if !was_suspended {
+            slot.legacy = Legacy::Nothing;
         }
-        if !matches!(slot.legacy, Legacy::Grant(_)) {
+        if !was_suspended {
             self.abort_volume(&mut slot);
         }
         self.services.push(slot);

@@ -66,6 +66,11 @@ impl Addresses {
         true
     }
 
+    /// Whether the service can bind to all its addresses.
+    pub fn are_usable(&self) -> bool {
+        self.added.iter().all(|(it, _)| address::is_usable(it.ip))
+    }
+
     /// Follows a renewal of the lease: gives the addresses a new lifetime, if theirs does not fit.
     pub fn renew(&mut self, now: Duration, until: Duration) {
         let fitting = until + LIFETIME_SLACK..=until + 3 * LIFETIME_SLACK;
@@ -133,7 +138,7 @@ fn add_one(wanted: &Address, lifetime: Duration, is_inherited: bool) -> io::Resu
             address::add(interface, ip, prefix, lifetime).map(|()| interface.clone())
         }
         (None, None) => {
-            let unknown = "no interface is in its network: name one in dfsd.conf";
+            let unknown = "no route leads to it, and dfsd.conf names no interface";
             let interface = address::interface_for(ip)?.ok_or_else(|| io::Error::other(unknown))?;
             address::add(&interface, ip, prefix, lifetime).map(|()| interface)
         }

@@ -37,8 +37,9 @@ use common::sys::pledge::pledge;
 use common::sys::signal::Signal::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use common::sys::signal::Signals;
 use common::{fatal, fatalx, log, log_info, log_warn, log_warnx, proc};
-use state::{Exit, State, Volume, now};
+use state::{CLOCK_POLL, Exit, State, Volume, now};
 use std::fs;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// The first argument with which the parent executes dfsd as a service process.
@@ -50,6 +51,8 @@ const BAD_CHECKS: u32 = 3;
 const CHECK_LIMIT: Duration = Duration::from_secs(10);
 /// The pause between the checks of a service that is starting.
 const START_POLL: Duration = Duration::from_millis(100);
+/// How long the kernel may take to accept a new address.
+const ADDRESS_LIMIT: Duration = Duration::from_secs(5);
 /// How long a start or stop command may delay the exit of this process.
 const COMMAND_GRACE: Duration = Duration::from_secs(12);
 /// A service process exits within this time, which includes the unmount and the release.
@@ -192,7 +195,13 @@ impl ServiceProcess {
 
     fn add_addresses(&mut self, is_inherited: bool) -> Result<(), Ended> {
         let grant = self.state.status.grant.ok_or(Ended)?;
-        if !self.state.addresses.add(now(), grant.until, is_inherited) {
+        let are_added = self.state.addresses.add(now(), grant.until, is_inherited);
+        let deadline = Instant::now() + ADDRESS_LIMIT;
+        while are_added && !self.state.addresses.are_usable() && Instant::now() < deadline {
+            self.wait(Some(Instant::now() + START_POLL));
+        }
+        self.proceed()?;
+        if !are_added || !self.state.addresses.are_usable() {
             self.state.fail(Failure::Address);
             return Err(Ended);
         }
@@ -300,7 +309,8 @@ impl ServiceProcess {
         log::exit(0)
     }
 
-    /// For dfsctl restart: tells the parent what its next service process will find, and exits.
+    /// For dfsctl restart: tells the parent what its next service process will find, and does not
+    /// return.
     fn suspend_if_asked(&mut self) {
         if self.state.is_exiting(Exit::Suspend) {
             let legacy = match self.state.status.grant {
@@ -309,6 +319,13 @@ impl ServiceProcess {
                 _ => Legacy::Unknown,
             };
             self.state.tell_parent(&ServiceToParent::Suspended(legacy));
+            // The parent kills this process once it has a successor, which may never happen.
+            if let Legacy::Grant(grant) = legacy {
+                while let Some(left) = grant.until.checked_sub(now()) {
+                    sleep(left.min(CLOCK_POLL));
+                }
+                self.state.addresses.remove();
+            }
             log::exit(0)
         }
     }

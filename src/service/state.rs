@@ -20,7 +20,8 @@ use crate::child::receive;
 use common::imsg::{Imsgbuf, Message};
 use common::msg::PARENT_FRAME_MAX;
 use common::service::{
-    Failure, Grant, ParentToService, Phase, RaftdToService, Service, ServiceStatus, ServiceToParent,
+    Failure, Grant, LEASE_MAX, ParentToService, Phase, RaftdToService, Service, ServiceStatus,
+    ServiceToParent,
 };
 use common::sys::poll::{PollFd, PollFlags, boottime};
 use common::sys::signal::Signals;
@@ -29,7 +30,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
 /// How often the boot clock is read under a grant: a timeout does not count a suspend.
-const CLOCK_POLL: Duration = Duration::from_millis(250);
+pub const CLOCK_POLL: Duration = Duration::from_millis(250);
 
 pub type ParentChannel = Imsgbuf<ServiceToParent, ParentToService>;
 
@@ -234,13 +235,17 @@ impl State {
         }
     }
 
-    fn follow(&mut self, msg: RaftdToService) {
+    fn follow(&mut self, mut msg: RaftdToService) {
+        if let RaftdToService::Hold { until, .. } = &mut msg {
+            *until = now().saturating_add(LEASE_MAX).min(*until);
+        }
         // A renewal that is read after the end of the lease comes too late.
         self.check_lease();
         let held = self.status.grant.map(|it| it.fence);
         match msg {
             RaftdToService::Hold { fence, until } if held == Some(fence) => {
                 self.status.grant.iter_mut().for_each(|it| it.until = until);
+                self.tell_parent(&ServiceToParent::Lease(until));
                 self.addresses.renew(now(), until);
             }
             RaftdToService::Hold { fence, until }
@@ -258,6 +263,7 @@ impl State {
                     });
                     self.status.is_ready = false;
                     self.must_yield = false;
+                    self.tell_parent(&ServiceToParent::Lease(until));
                 }
             }
             RaftdToService::Stop { fence } if held == Some(fence) => self.must_yield = true,

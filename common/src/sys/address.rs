@@ -22,7 +22,7 @@ use nix::sys::socket::{
     SockaddrStorage, sendto, setsockopt, socket, sockopt,
 };
 use std::io;
-use std::net::{IpAddr, Ipv6Addr, SocketAddrV6};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -36,22 +36,23 @@ fn ip_of(addr: Option<SockaddrStorage>) -> Option<IpAddr> {
     v4.or(addr.as_sockaddr_in6().map(|it| it.ip().into()))
 }
 
-/// The length of the prefix of `entry`, if its network contains `ip`.
-fn match_length(entry: &InterfaceAddress, ip: IpAddr) -> Option<u32> {
-    let bits = |ip| match ip {
-        IpAddr::V4(ip) => u128::from(ip.to_bits()),
-        IpAddr::V6(ip) => ip.to_bits(),
+/// The interface through which this machine reaches `ip`.  That only consults the routing table.
+pub fn interface_for(ip: IpAddr) -> io::Result<Option<String>> {
+    const DISCARD_PORT: u16 = 9;
+    let any: IpAddr = match ip {
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let own = ip_of(entry.address).filter(|own| own.is_ipv4() == ip.is_ipv4())?;
-    let mask = bits(ip_of(entry.netmask)?);
-    (bits(own) & mask == bits(ip) & mask).then_some(mask.count_ones())
+    let socket = UdpSocket::bind((any, 0))?;
+    match socket.connect((ip, DISCARD_PORT)) {
+        Ok(()) => owner(socket.local_addr()?.ip()),
+        Err(_) => Ok(None),
+    }
 }
 
-/// The interface with the smallest network that contains `ip`.
-pub fn interface_for(ip: IpAddr) -> io::Result<Option<String>> {
-    let candidates = getifaddrs()?.filter_map(|it| Some((match_length(&it, ip)?, it)));
-    let best = candidates.max_by_key(|(length, _)| *length);
-    Ok(best.map(|(_, entry)| interface_name(&entry)))
+/// Whether a program can bind to `ip`.  OpenBSD first checks a new IPv6 address for duplicates.
+pub fn is_usable(ip: IpAddr) -> bool {
+    UdpSocket::bind((ip, 0)).is_ok()
 }
 
 /// The interface that has the address `ip`.
@@ -128,7 +129,6 @@ fn run(program: &str, line: &str) -> io::Result<()> {
 #[cfg(not(target_os = "openbsd"))]
 mod os {
     use super::*;
-    use std::net::Ipv4Addr;
 
     /// Adds an address, which the kernel removes by itself after `lifetime`.  It is marked as
     /// deprecated, so that no connection of another program picks it as its source.
@@ -182,7 +182,6 @@ mod os {
 #[cfg(target_os = "openbsd")]
 mod os {
     use super::*;
-    use std::net::Ipv4Addr;
 
     fn family(ip: IpAddr) -> &'static str {
         if ip.is_ipv4() { "inet" } else { "inet6" }

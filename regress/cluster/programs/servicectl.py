@@ -42,6 +42,7 @@ from services import (
     configure,
     events,
     is_mounted,
+    service_pid,
     shown,
     shows,
     told,
@@ -119,6 +120,7 @@ writer.finish()
 runs_on(2, fence=first["fence"], standbys=[3, 1])
 same(events(), [("start", 2)])
 same(logged(2, "output: checked"), 0)
+check(service_pid(2), "the process from before the restart is gone")
 
 # Its holder cannot drop the block, or change the mount.
 for text in ("", own_block(2, subtree="/other")):

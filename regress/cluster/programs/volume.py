@@ -196,7 +196,17 @@ eventually(lambda: shows(3)["node"] == 2 or events().count(("start", 1)) > start
 if shows(3, state="running")["node"] == 2:
     back_on_1()
 
-# Nothing ends the volume while the parent is frozen, so the log must refuse its changes.
+# The parent ends the volume if the service process cannot.
+frozen = service_pid(1)
+os.kill(frozen, signal.SIGSTOP)
+try:
+    eventually(lambda: not is_mounted(1))
+    shows(2, state="running", node=2)
+finally:
+    os.kill(frozen, signal.SIGCONT)
+back_on_1()
+
+# Nothing ends the volume while the parent is frozen too, so the log must refuse its changes.
 (parent,) = pids(1, "parent")
 fd = os.open(f"{volume(1)}/sub/file", os.O_RDWR | os.O_SYNC)
 frozen = (parent, service_pid(1))
