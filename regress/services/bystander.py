@@ -22,7 +22,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from databases import PG_BIN, POSTGRES
+from databases import PG_BIN
 from image import Failure
 from machines import Machine, check
 from moves import without_web_load
@@ -166,6 +166,6 @@ def bystander(machines: list[Machine]) -> None:
             check_counters(machine, number)
             # A PANIC during the cut ends the backend, and its count with it.
             check(evicted or panics, f"cut {number}: no page was evicted")
-        machine.run(POSTGRES.check)
+        machine.run(f"{PG_BIN}/pg_amcheck -U postgres --install-missing --heapallindexed postgres")
         machine.run("systemctl stop bystander")
         rivals[0].run(f"{PG_BIN}/pg_checksums --check {DATA}")

@@ -11,179 +11,283 @@
 # WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
-"""Sets up databases by the manual's recipe for a service that fails over, and checks their rows."""
+"""Sets up databases by the guide's recipe for a service that fails over, and checks their rows."""
 
+import json
+import os
 import re
+import signal
+import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
-from functools import partial
+from itertools import pairwise
+from typing import Any
 
-from image import Failure
-from machines import Machine, check, on_all, wait_until
-from manual import example
+from image import ROOT, Failure
+from machines import ENVIRONMENT, LIMIT, WORK, Machine, check, on_all, wait_until
+from manual import example, table_row
+from servers import GIVEN, members
 
 PG_BIN = "/usr/lib/postgresql/15/bin"
-# The small limits make the databases write their other files often, not only their logs.
-PG_CREATE = f"""{PG_BIN}/initdb --data-checksums --no-sync -A trust /vol/pg/data
-printf '%s\\n' checkpoint_timeout=30s min_wal_size=32MB max_wal_size=48MB \
-    >>/vol/pg/data/postgresql.conf"""
-MARIA_OPTIONS = (
-    "--no-defaults --datadir=/vol/maria/data --innodb-log-file-size=8M "
-    "--innodb-buffer-pool-size=32M --innodb-max-dirty-pages-pct-lwm=0.01"
-)
-REDIS = "redis-server --appendonly yes --appendfsync always --auto-aof-rewrite-min-size 64kb"
-CLIENT = """[Service]
-ExecStart=python3 -B /given/rows.py insert
-[Install]
-WantedBy=multi-user.target
-"""
-# This stands in for a container runtime: a bind mount, a PID namespace and no control socket.
-CONTAINER = """[Unit]
-After=dfsd.service
-PartOf=dfsd.service
-StartLimitIntervalSec=0
-[Service]
-BindPaths=/vol/container
-TemporaryFileSystem=/run
-ExecStart=unshare --pid --fork --kill-child --mount-proc /usr/local/bin/entry-point \\
-    setpriv --reuid redis --regid redis --init-groups {command}
-Restart=always
-RestartSec=5
-[Install]
-WantedBy=dfsd.service
+PG_CONF = "/etc/postgresql/15/main"
+LMDB_UNIT = """[Service]
+User=www-data
+ExecStart=python3 -B /given/lmdb_server.py
 """
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, eq=False)
 class Database:
-    # The name of its unit, of its volume and of its records.
+    # The name of its service and of its subtree.
     name: str
-    user: str
-    port: int
-    # The scripts that create the database and that check it, and the command of its server.
-    create: str
-    check: str
-    command: str
+    address: str
+    # The columns of the guide's table.
+    unit: str
+    directory: str
+    probe: str
+    # The text to append to each of its configuration files.
+    settings: dict[str, str]
+    # Scripts: for the server on the local disk before it moves in, and to check its files.
+    prepare: str
+    verify: str
 
     def __str__(self) -> str:
         return self.name
 
-    def adapt(self, text: str) -> str:
-        """Replaces the volume and the user in an example."""
-        text = re.sub(r"/pg\b", f"/{self}", text)
-        return re.sub(r"(-o|--re[ug]id) postgres", rf"\1 {self.user}", text)
-
-    def unit(self) -> str:
-        if self is CONTAINED:
-            return CONTAINER.format(command=self.command)
-        unit = self.adapt(example("flock -F"))
+    def example(self, text: str) -> str:
+        """Returns one of the guide's examples, which are for PostgreSQL, for this database."""
+        found = example(text)
         if self is POSTGRES:
-            return unit
-        return re.sub(r"(?s)sh -c '.*'\nKillSignal=\w+", self.command, unit)
+            return found
+        found = found.replace("postgresql postgresql@", "postgresql@")
+        for field in "address", "unit", "directory", "probe":
+            found = found.replace(getattr(POSTGRES, field), getattr(self, field))
+        return re.sub(r"\bpg\b", self.name, found)
 
 
-def redis(name: str, port: int) -> Database:
-    data = f"/vol/{name}/data"
-    verify = f"redis-check-aof {data}/appendonlydir/appendonly.aof.manifest"
-    return Database(name, "redis", port, "true", verify, f"{REDIS} --dir {data} --port {port}")
-
-
+# The small limits make the databases write their other files often, not only their logs.
 POSTGRES = Database(
-    name="pg",
-    user="postgres",
-    port=5432,
-    create=PG_CREATE,
-    check=f"{PG_BIN}/pg_amcheck -U postgres --install-missing --heapallindexed postgres",
-    command="",
+    "pg",
+    "192.0.2.100",
+    *table_row("postgresql@15-main"),
+    settings={
+        f"{PG_CONF}/postgresql.conf": example("listen_addresses")
+        + "checkpoint_timeout=30s\nmin_wal_size=32MB\nmax_wal_size=48MB\n",
+        f"{PG_CONF}/pg_hba.conf": "host client client 192.0.2.0/24 scram-sha-256\n",
+    },
+    prepare=f"""cd /
+        runuser -u postgres -- psql -c "CREATE USER client PASSWORD 'client'" \
+            -c 'CREATE DATABASE client OWNER client'
+        systemctl stop postgresql@15-main
+        runuser -u postgres -- {PG_BIN}/pg_checksums --enable /var/lib/postgresql/15/main""",
+    verify=f"runuser -u postgres -- {PG_BIN}/pg_amcheck --install-missing --heapallindexed client",
 )
 MARIA = Database(
-    name="maria",
-    user="mysql",
-    port=3306,
-    create=f"mariadb-install-db {MARIA_OPTIONS} --auth-root-authentication-method=normal",
-    check="mariadb -h 127.0.0.1 -Ne 'CHECK TABLE test.t EXTENDED' | tee /run/verdict\n"
+    "maria",
+    "192.0.2.101",
+    *table_row("mariadb"),
+    settings={
+        "/etc/mysql/mariadb.conf.d/99-dfsd.cnf": example("[mariadbd]")
+        + "innodb_log_file_size=8M\ninnodb_buffer_pool_size=32M\n"
+        + "innodb_max_dirty_pages_pct_lwm=0.01\n"
+    },
+    prepare="""mariadb -e "CREATE DATABASE client;
+        GRANT ALL ON client.* TO client IDENTIFIED BY 'client'" """,
+    verify="mariadb -Ne 'CHECK TABLE client.t EXTENDED' | tee /run/verdict\n"
     '[ "$(cut -f 3,4 /run/verdict | xargs)" = "status OK" ]',
-    command=f"mariadbd {MARIA_OPTIONS}",
 )
-CONTAINED = redis("container", 6380)
-DATABASES = (POSTGRES, MARIA, redis("redis", 6379), CONTAINED)
-UNITS = " ".join(database.name for database in DATABASES)
+REDIS = Database(
+    "redis",
+    "192.0.2.102",
+    *table_row("redis-server"),
+    settings={
+        "/etc/redis/redis.conf": example("appendfsync")
+        + "requirepass client\nauto-aof-rewrite-min-size 64kb\n"
+    },
+    prepare="",
+    verify="redis-check-aof /var/lib/redis/appendonlydir/appendonly.aof.manifest",
+)
+LMDB = Database(
+    "lmdb",
+    "192.0.2.103",
+    "lmdb",
+    "/var/lib/lmdb",
+    "ss -Hltn sport = 7000 | grep -q .",
+    settings={"/etc/systemd/system/lmdb.service": LMDB_UNIT},
+    prepare="",
+    verify="",
+)
+DATABASES = (POSTGRES, MARIA, REDIS, LMDB)
 
 
-def install(machine: Machine, unit_of: Callable[[Database], str]) -> None:
-    machine.run("cp -p /etc/dfsd.conf /etc/dfsd.conf.saved")
-    for database in DATABASES:
-        _, mount = example("fence mount\n").split("\n", 1)
-        machine.run(database.adapt(mount))
-        machine.write(f"/etc/systemd/system/{database}.service", unit_of(database))
-    machine.write("/usr/local/bin/entry-point", CONTAINED.adapt(example("flock 9")))
-    machine.write("/etc/systemd/system/rows.service", CLIENT)
-    machine.run("chmod 755 /usr/local/bin/entry-point && systemctl daemon-reload")
+def services(machine: Machine) -> dict[str, dict[str, Any]]:
+    """Returns the machine's view of each service.  It is empty while dfsd does not answer."""
+    done = machine.attempt("dfsctl -j show services")
+    found = json.loads(done.stdout)["services"] if done.returncode == 0 else []
+    return {service["name"]: service for service in found}
 
 
-def remove(machines: list[Machine]) -> None:
+def holders(machines: list[Machine], databases: tuple[Database, ...]) -> dict[Database, Machine]:
+    """Waits until each database runs on one of the machines, and the others are its standbys."""
+    machines[0].wait_for("dfsctl status")
+    ids = {name: number for number, name in members(machines[0]).items()}
+    by_id = {ids[machine.name]: machine for machine in machines}
+
+    def find() -> dict[Database, Machine] | None:
+        known = services(machines[0])
+        found = {}
+        for database in databases:
+            service = known.get(database.name)
+            if not service or service["state"] != "running" or service["node"] not in by_id:
+                return None
+            if not by_id.keys() <= {service["node"], *service["standbys"]}:
+                return None
+            found[database] = by_id[service["node"]]
+        return found
+
+    return wait_until(f"{', '.join(map(str, databases))}: a holder and standbys", find)
+
+
+def configure(machine: Machine, database: Database) -> None:
+    """Step 1 of the recipe.  unconfigure() puts the saved files back."""
+    machine.run("[ -e /var/lib/lmdb ] || install -d -o www-data /var/lib/lmdb")
+    for file, text in database.settings.items():
+        machine.run(f"touch {file} && cp -p {file} {file}.saved && cat >>{file}", text)
+    machine.run(f"systemctl daemon-reload && cp -a {database.directory} {database.directory}.saved")
+
+
+def unconfigure(machine: Machine, database: Database) -> None:
+    directory = database.directory
+    for file in database.settings:
+        machine.run(f"mv {file}.saved {file}")
+    machine.wait_for(f"rm -rf {directory} {directory}.old")
+    machine.run(f"mv {directory}.saved {directory}")
+
+
+def move_in(machines: list[Machine], database: Database, edit: Callable[[str], str]) -> None:
+    """Steps 2 to 4 of the recipe, for a database that has run on the first machine."""
+    first = machines[0]
+    first.run(f"systemctl start {database.unit}\n{database.prepare}")
+    on_all(machines, lambda machine: machine.run(database.example("disable --now postgresql")))
+    first.run(database.example("cp -a /var/lib/postgresql"))
     for machine in machines:
-        machine.run(f"systemctl disable --now rows {UNITS}")
+        machine.run(edit(database.example('service "pg"')))
+
+
+def remove(machines: list[Machine], databases: tuple[Database, ...]) -> None:
+    first = machines[0]
+    for name in services(first):
+        first.run(f"dfsctl service stop {name}")
     for machine in machines:
         machine.run("mv /etc/dfsd.conf.saved /etc/dfsd.conf && dfsctl reload")
-        machine.run(f"cd /records && for name in {UNITS}; do rm -f $name $name.errors; done")
-    machines[0].run(f"cd /dfs && rm -r {UNITS}")
+        for database in databases:
+            unconfigure(machine, database)
+    first.run(f"cd /dfs && rm -rf {' '.join(map(str, databases))}")
 
 
 @contextmanager
-def installed(machines: list[Machine], unit_of: Callable[[Database], str]) -> Iterator[None]:
-    """Creates the databases, and their units on all machines, but starts nothing."""
-    first = machines[0]
-    for database in DATABASES:
-        directories, _ = example("fence mount\n").split("\n", 1)
-        first.run(database.adapt(directories))
-    on_all(machines, partial(install, unit_of=unit_of))
+def configured(machines: list[Machine], databases: tuple[Database, ...]) -> Iterator[None]:
+    """Configures the packages on all machines, and afterwards removes their services and files."""
+    for machine in machines:
+        machine.run("cp -p /etc/dfsd.conf /etc/dfsd.conf.saved")
+    for database in databases:
+        on_all(machines, lambda machine, database=database: configure(machine, database))
     try:
-        for database in DATABASES:
-            first.run(f"runuser -u {database.user} -- sh -e", database.create)
         yield
     except Failure:
         # The first failure is the one to report.
         with suppress(Failure):
-            remove(machines)
+            remove(machines, databases)
         raise
-    remove(machines)
+    remove(machines, databases)
 
 
-def acknowledged(machine: Machine, database: Database) -> dict[str, float]:
-    """Returns the key of each row that the machine has acknowledged, and its monotonic time."""
-    file = machine.records / database.name
-    text = file.read_text() if file.exists() else ""
-    return {key: float(when) for key, when in re.findall(r"(\w+) (\S+)\n", text)}
+@contextmanager
+def installed(
+    machines: list[Machine],
+    databases: tuple[Database, ...] = DATABASES,
+    edit: Callable[[str], str] = str,
+) -> Iterator[None]:
+    """Runs the databases as services.  `edit` can change the example that has the block."""
+    with configured(machines, databases):
+        for database in databases:
+            move_in(machines, database, edit)
+        holders(machines, databases)
+        yield
 
 
-def errors(machine: Machine, database: Database) -> list[str]:
-    file = machine.records / f"{database}.errors"
-    return file.read_text().splitlines() if file.exists() else []
+class Client:
+    """Runs rows.py at the switch, outside all machines, or else on the machine `inside`."""
+
+    def __init__(self, database: Database, inside: Machine | None = None) -> None:
+        self.database = database
+        self.address = database.address
+        self.inside = inside
+        self.record = WORK / f"{database}.rows"
+        self.record.write_text("")
+
+    def command(self, verb: str) -> list[str]:
+        words = [verb, self.database.name, self.address]
+        if self.inside:
+            return self.inside.command(f"exec python3 -B /given/rows.py {' '.join(words)}")
+        return ["chroot", str(ROOT), "python3", "-Bc", (GIVEN / "rows.py").read_text(), *words]
+
+    @contextmanager
+    def inserting(self) -> Iterator[None]:
+        with self.record.open("a") as record:
+            process = subprocess.Popen(
+                self.command("insert"), env=ENVIRONMENT, stdout=record, start_new_session=True
+            )
+        try:
+            yield
+        finally:
+            os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
+
+    def acknowledged(self) -> dict[str, float]:
+        """Returns the key and the time of each acknowledged row, in order."""
+        found = re.findall(r"(?m)^ok (\w+) (\S+)\n", self.record.read_text())
+        return {key: float(when) for key, when in found}
+
+    def errors(self) -> list[str]:
+        return re.findall(r"(?m)^error (.*)", self.record.read_text())
+
+    def wait_for_row(self) -> None:
+        """Waits for a row that was sent after this call."""
+        count = len(self.acknowledged()) + 2
+        wait_until(f"{self.database}: a new row", lambda: len(self.acknowledged()) >= count)
+
+    def outage(self, since: float) -> float:
+        """Returns the longest time between two rows, of those that end after `since`."""
+        times = self.acknowledged().values()
+        return max(end - start for start, end in pairwise(times) if end > since)
+
+    def stored(self) -> set[str]:
+        """Returns the keys of the rows that have the right value."""
+
+        def attempt() -> list[set[str]]:
+            command = self.command("list")
+            done = subprocess.run(
+                command, env=ENVIRONMENT, capture_output=True, timeout=LIMIT, check=False
+            )
+            return [] if done.returncode else [set(done.stdout.decode().split())]
+
+        return wait_until(f"{self.database}: a list of its rows", attempt)[0]
+
+    def check_rows(self) -> int:
+        """Every acknowledged row must exist with its value.  Returns their number."""
+        keys = self.acknowledged().keys()
+        lost = len(keys - self.stored())
+        check(not lost, f"{self.database}: {lost} of {len(keys)} acknowledged rows are lost")
+        return len(keys)
 
 
-def first_row(machines: list[Machine], database: Database, since: float) -> float | None:
-    """Returns the time of the first row that one of the machines has acknowledged since then."""
-    times = (when for machine in machines for when in acknowledged(machine, database).values())
-    return min((when for when in times if when > since), default=None)
-
-
-def server(machines: list[Machine], database: Database, since: float) -> Machine:
-    """Waits until only one machine listens, and has acknowledged a row since that time."""
-
-    def find() -> Machine | None:
-        listening = [m for m in machines if m.run(f"ss -Hltn sport = {database.port}")]
-        if len(listening) == 1 and first_row(listening, database, since):
-            return listening[0]
-        return None
-
-    return wait_until(f"{database}: one server that works", find)
-
-
-def check_rows(machines: list[Machine], database: Database, holder: Machine) -> int:
-    """Every acknowledged row must exist with its value.  Returns their number."""
-    keys = {key for machine in machines for key in acknowledged(machine, database)}
-    lost = keys.difference(holder.run(f"python3 -B /given/rows.py list {database}").split())
-    check(not lost, f"{database}: {len(lost)} of {len(keys)} acknowledged rows are lost or changed")
-    return len(keys)
+@contextmanager
+def inserting(clients: list[Client]) -> Iterator[None]:
+    with ExitStack() as stack:
+        for client in clients:
+            stack.enter_context(client.inserting())
+        for client in clients:
+            client.wait_for_row()
+        yield

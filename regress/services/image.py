@@ -28,7 +28,7 @@ PACKAGES = (
     "systemd systemd-sysv dbus e2fsprogs iproute2 procps openssl curl python3 sqlite3 nginx "
     "php-fpm php-sqlite3 postfix dovecot-imapd haproxy rsync inotify-tools borgbackup restic "
     "postgresql mariadb-server redis-server python3-psycopg2 python3-pymysql python3-redis "
-    "python3-tdb tdb-tools"
+    "python3-lmdb python3-tdb tdb-tools"
 )
 INSTALL = f"""
 printf '#!/bin/sh\\nexit 101\\n' >/usr/sbin/policy-rc.d && chmod 755 /usr/sbin/policy-rc.d

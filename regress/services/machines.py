@@ -48,8 +48,11 @@ def wait_until(what: str, condition: Callable[[], T | None]) -> T:
 
 
 def make_network() -> None:
-    """Creates a switch without an address or an uplink."""
-    quietly("ip", "link", "add", BRIDGE, "up", "type", "bridge")
+    """Creates a switch without an uplink.  Its own address is for the clients of services."""
+    # Otherwise the hardware address would change with the ports.
+    quietly("ip", "link", "add", BRIDGE, "up", "address", "02:00:00:00:00:fe", "type", "bridge")
+    quietly("ip", "address", "add", "192.0.2.254/24", "dev", BRIDGE)
+    quietly("ip", "link", "set", "lo", "up")
 
 
 def make_disk(point: Path, size: str) -> None:
@@ -179,9 +182,12 @@ class Machine:
         return self.init != 0
 
     def end(self, how: int) -> None:
+        os.kill(self.init, how)
+        self.wait_for_end()
+
+    def wait_for_end(self) -> None:
         nspawn = self.nspawn
         assert nspawn
-        os.kill(self.init, how)
         wait_until(f"{self}: the end of the machine", lambda: nspawn.poll() is not None)
         self.nspawn = None
         link = ["ip", "link", "show", f"vb-{self}"]
@@ -206,6 +212,24 @@ class Machine:
             quietly("ip", "link", "set", f"vb-{self}", "master", BRIDGE)
 
     @contextmanager
+    def deaf(self) -> Iterator[None]:
+        """The machine can send, but receives nothing."""
+        try:
+            quietly("tc", "qdisc", "add", "dev", f"vb-{self}", "root", "pfifo", "limit", "0")
+            yield
+        finally:
+            quietly("tc", "qdisc", "del", "dev", f"vb-{self}", "root")
+
+    @contextmanager
+    def mute(self) -> Iterator[None]:
+        """The machine receives, but what it sends is lost."""
+        try:
+            self.run("tc qdisc add dev host0 root pfifo limit 0")
+            yield
+        finally:
+            self.run("tc qdisc del dev host0 root")
+
+    @contextmanager
     def frozen_disk(self) -> Iterator[None]:
         try:
             quietly("fsfreeze", "--freeze", self.disk)
@@ -220,6 +244,30 @@ class Machine:
             yield
         finally:
             self.run("systemctl kill --signal=CONT dfsd")
+
+    @contextmanager
+    def paused_raftd(self) -> Iterator[None]:
+        pid = int(self.run("pgrep -ox raftd"))
+        try:
+            self.run(f"kill -STOP {pid}")
+            yield
+        finally:
+            self.attempt(f"kill -CONT {pid}")
+
+    @contextmanager
+    def killed_dfsd(self) -> Iterator[None]:
+        """Kills all processes of dfsd, none of which may see another end.  systemd restarts it."""
+        self.run("systemctl kill --signal=STOP dfsd && systemctl kill --signal=KILL dfsd")
+        yield
+
+    @contextmanager
+    def rebooting(self) -> Iterator[None]:
+        """The machine shuts down, and boots after the block."""
+        # The shutdown may kill this command.
+        self.attempt("systemctl reboot")
+        self.wait_for_end()
+        yield
+        self.boot()
 
     @contextmanager
     def frozen(self) -> Iterator[None]:

@@ -37,3 +37,9 @@ def line(text: str, page: str = "dfs-guide.7") -> str:
     """Returns the only line of an example that contains the text."""
     (found,) = (each for each in example(text, page).splitlines() if text in each)
     return found + "\n"
+
+
+def table_row(first: str, page: str = "dfs-guide.7") -> list[str]:
+    """Returns the cells of the only row of a table that begins with this cell."""
+    (found,) = re.findall(rf"(?m)^\.It ({re.escape(first)} Ta .*)", (TOP / "man" / page).read_text())
+    return found.split(" Ta ")

@@ -13,46 +13,89 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 """Databases move between the nodes, or wait for the end of an outage."""
 
+import json
 import os
 import re
 import statistics
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from dataclasses import astuple, dataclass
 from itertools import cycle, islice
 
+from addresses import Watch, watching
 from databases import (
-    CONTAINED,
     DATABASES,
+    LMDB,
     MARIA,
-    POSTGRES,
-    UNITS,
+    Client,
     Database,
-    check_rows,
-    errors,
-    first_row,
+    holders,
+    inserting,
     installed,
-    server,
+    services,
 )
-from faults import SHORT
-from machines import Machine, check, on_all
+from faults import SHORT, leader
+from machines import Machine, check, on_all, wait_until
+from manual import example
 
-MOVES = int(os.environ.get("MOVES", "20"))
-FAULTS = {
-    "cut": Machine.cut_off,
-    "freeze": Machine.frozen,
-    "pause": Machine.paused_dfsd,
-    "kill": Machine.killed,
-}
-# The faults and their seconds.  Most end soon after the lock has moved, while the old node still
-# has pending changes.
-SCHEDULE = (
-    *(("cut", 20), ("freeze", 25), ("pause", 18), ("kill", 5), ("cut", 14)),
-    *(("freeze", 16), ("pause", 28), ("cut", 120), ("kill", 20), ("freeze", 13)),
-    *(("cut", 28), ("pause", 14), ("freeze", 60), ("cut", 17), ("kill", 35)),
-    *(("pause", 40), ("cut", 12), ("freeze", 21), ("pause", 22), ("cut", 35)),
-)
+MOVES = int(os.environ.get("MOVES", "30"))
 OUTAGE = 120
+LEASE = 3
+# dfs-posix(7): Linux removes an address this long after the lease, if dfsd cannot.
+ADDRESS_LIFETIME = 4
+
+
+@contextmanager
+def drained(machine: Machine) -> Iterator[None]:
+    drain, undrain = example("dfsctl drain").replace("node2", machine.name).splitlines()
+    try:
+        machine.run(drain)
+        yield
+    finally:
+        machine.run(undrain)
+
+
+@dataclass(frozen=True)
+class Fault:
+    name: str
+    inflict: Callable[[Machine], AbstractContextManager[None]]
+    # The services must stop in order, so none may count as failed.
+    is_planned: bool = False
+    # No process of dfsd can remove an address.
+    disables_dfsd: bool = False
+
+
+FAULTS = (
+    Fault("drain", drained, is_planned=True),
+    Fault("cut", Machine.cut_off),
+    Fault("kill", Machine.killed),
+    Fault("pause-dfsd", Machine.paused_dfsd, disables_dfsd=True),
+    Fault("deaf", Machine.deaf),
+    Fault("reboot", Machine.rebooting, is_planned=True),
+    Fault("freeze", Machine.frozen, disables_dfsd=True),
+    Fault("mute", Machine.mute),
+    Fault("kill-dfsd", Machine.killed_dfsd, disables_dfsd=True),
+    Fault("pause-raftd", Machine.paused_raftd),
+)
+
+
+@dataclass
+class Times:
+    """The seconds that one move of one database has taken."""
+
+    # The longest time between two acknowledged rows.
+    outage: float
+    # The stop of the old unit, if the move has waited for that.
+    stop: float
+    # From the fault until systemd begins to start the new unit.
+    until_start: float
+    # From there to the first good check.
+    start: float
+
+    def __str__(self) -> str:
+        return "outage {:.1f}, stop {:.1f}, until start {:.1f}, start {:.1f}".format(*astuple(self))
 
 
 @contextmanager
@@ -65,113 +108,189 @@ def without_web_load(machines: list[Machine]) -> Iterator[None]:
         on_all(machines, lambda machine: machine.run("systemctl enable --now clients writer"))
 
 
-def move_by_hand(machines: list[Machine], database: Database, target: Machine) -> None:
-    """Repeats the manual's planned move until the database runs on the target."""
-    for _ in range(2 * len(machines)):
-        holder = server(machines, database, time.monotonic())
-        if holder is target:
-            return
-        print(f"moves: planned move of {database} from {holder}", flush=True)
-        holder.run(f"systemctl restart {database}")
-    check(False, f"{database}: planned moves do not reach {target}")
+def logged_at(machine: Machine, pattern: str, since: float) -> float:
+    """Returns the time of the machine's first such message since then."""
+
+    def find() -> float | None:
+        for line in machine.journal(f"--since=@{since:.6f}", "--output=json").splitlines():
+            entry = json.loads(line)
+            if re.search(pattern, str(entry.get("MESSAGE"))):
+                microseconds = entry.get("_SOURCE_REALTIME_TIMESTAMP", entry["__REALTIME_TIMESTAMP"])
+                return int(microseconds) / 1e6
+        return None
+
+    return wait_until(f"{machine}: the message {pattern!r}", find)
 
 
-def wait_for_standbys(machines: list[Machine]) -> None:
-    """Every node must run each database or wait for it, without help."""
+def measure(client: Client, fault: Fault, old: Machine, new: Machine, since: float) -> Times:
+    database = client.database
+    unit = f"{database.unit}.service"
+    starting = logged_at(new, f"^Start(ing|ed) {unit}", since)
+    running = logged_at(new, f"service {database}: running", starting)
+    stop = 0.0
+    if fault.is_planned:
+        stopping = logged_at(old, f"^Stopping {unit}", since)
+        stop = logged_at(old, f"^Stopped {unit}", since) - stopping
+    return Times(client.outage(since), stop, starting - since, running - starting)
+
+
+def check_all(machines: list[Machine], clients: list[Client]) -> dict[Database, Machine]:
+    """Waits until everything works again without help, checks the rows, and returns the holders."""
+    found = holders(machines, DATABASES)
+    for client in clients:
+        client.wait_for_row()
+        client.check_rows()
     for machine in machines:
-        machine.wait_for("dfsctl status")
         for database in DATABASES:
-            machine.wait_for(f"systemctl is-active {database}")
+            if found[database] is not machine:
+                state = f"systemctl show --value -p ActiveState {database.unit}"
+                machine.wait_for(f"{state} | grep -xE 'inactive|failed'")
+    return found
 
 
-def check_all(machines: list[Machine]) -> dict[Database, Machine]:
-    """Waits until everything works again, checks the rows, and returns the servers."""
-    wait_for_standbys(machines)
-    since = time.monotonic()
-    holders = {database: server(machines, database, since) for database in DATABASES}
-    for database, holder in holders.items():
-        check_rows(machines, database, holder)
-    return holders
+def gather(machines: list[Machine], target: Machine, is_leader: bool) -> None:
+    """Moves all databases to the target, and the leadership to it or away from it."""
+    for database, holder in holders(machines, DATABASES).items():
+        if holder is not target:
+            target.run(f"dfsctl service move {database} {target}")
+    if (leader(machines) is target) != is_leader:
+        other = next(machine for machine in machines if machine is not target)
+        target.wait_for(f"dfsctl transfer {target if is_leader else other}")
+    holders(machines, DATABASES)
 
 
-def move(machines: list[Machine], old: Machine, fault: str, seconds: int) -> dict[Database, float]:
-    """Returns the time from the fault to the first row on another node, for those that moved."""
-    start = time.monotonic()
-    with FAULTS[fault](old):
-        time.sleep(seconds)
+def failures(machine: Machine) -> int:
+    return sum(service["failures"] for service in services(machine).values())
+
+
+def check_addresses(watch: Watch, since: float, disabled: Machine | None, at: float) -> float:
+    """No two machines may have had one address, except the one whose dfsd was disabled at that time,
+    for as long as the manual says.  Returns the longest overlap."""
+    longest = 0.0
+    for old, new in watch.overlaps(since):
+        overlap = min(old.last, new.last) - new.first
+        text = f"{old.address}: on {old.machine} and {new.machine} for {overlap:.2f} s"
+        check(old.machine is disabled, text)
+        late = old.last - at
+        check(late <= LEASE + ADDRESS_LIFETIME, f"{text}, until {late:.2f} s after the fault")
+        longest = max(longest, overlap)
+    return longest
+
+
+def move(
+    machines: list[Machine], clients: list[Client], watch: Watch, fault: Fault, old: Machine
+) -> dict[Database, Times]:
+    """The fault lasts until all databases serve their clients from other machines."""
     others = [machine for machine in machines if machine is not old]
-    check_all(machines)
-    firsts = {database: first_row(others, database, start) for database in DATABASES}
-    return {database: when - start for database, when in firsts.items() if when}
+    for client in clients:
+        client.wait_for_row()
+    failures_before = failures(old)
+    start = time.time()
+    with fault.inflict(old):
+        inflicted = time.time()
+        successors = holders(others, DATABASES)
+        for client in clients:
+            client.wait_for_row()
+    check_all(machines, clients)
+    if fault.is_planned:
+        check(failures(others[0]) == failures_before, f"{fault.name}: {services(others[0])}")
+    overlap = check_addresses(watch, start, old if fault.disables_dfsd else None, inflicted)
+    if overlap:
+        print(f"moves:   {old} has kept an address for {overlap:.1f} s too long", flush=True)
+    for database, new in successors.items():
+        seen = {it.machine for it in watch.tenures if it.address == database.address and it.last > start}
+        check(new in seen, f"{database}: its address was not seen on {new}")
+    return {c.database: measure(c, fault, old, successors[c.database], start) for c in clients}
 
 
-def crash_and_check(machines: list[Machine]) -> None:
-    """Some damage shows only in a recovery, or in a database's own check."""
+@contextmanager
+def on_each(
+    machines: list[Machine], inflict: Callable[[Machine], AbstractContextManager[None]]
+) -> Iterator[None]:
     with ExitStack() as stack:
         for machine in machines:
-            stack.enter_context(machine.killed())
-    holders = check_all(machines)
-    on_all(machines, lambda machine: machine.run("systemctl stop rows"))
-    for database, holder in holders.items():
-        holder.run(database.check)
-        print(f"moves: {database}: {check_rows(machines, database, holder)} rows", flush=True)
+            stack.enter_context(inflict(machine))
+        yield
+
+
+def fail_all(machines: list[Machine], clients: list[Client]) -> None:
+    """The switch fails until all services have ended, and later all machines die.  Some damage
+    shows only in such a recovery."""
+    with on_each(machines, Machine.cut_off):
+        for machine in machines:
+            machine.wait_for(f"! ip address | grep -F {' '.join(f'-e {c.address}/' for c in clients)}")
+    check_all(machines, clients)
+    with on_each(machines, Machine.killed):
+        pass
+    check_all(machines, clients)
+
+
+def summarize(results: dict[tuple[str, Database], list[Times]]) -> None:
+    print("moves: seconds as median/most: outage, stop, until start, start")
+    for (fault, database), times in results.items():
+        columns = zip(*map(astuple, times), strict=True)
+        figures = "".join(f"{statistics.median(it):7.1f}/{max(it):<4.1f}" for it in columns)
+        print(f"moves: {fault:12}{database!s:6}{figures}")
 
 
 def moves(machines: list[Machine]) -> None:
     """The node that runs all databases fails and returns, MOVES times."""
-    delays: dict[Database, list[float]] = {database: [] for database in DATABASES}
-    with without_web_load(machines), installed(machines, Database.unit):
-        for machine in machines:
-            machine.run(f"systemctl enable --now rows {UNITS}")
-            check_all([machines[0]])
-        for database in DATABASES:
-            move_by_hand(machines, database, machines[1])
-        for number, (fault, seconds) in enumerate(islice(cycle(SCHEDULE), MOVES), 1):
-            # After a short fault, the databases can be on different nodes.
-            old = server(machines, POSTGRES, time.monotonic())
-            for database in DATABASES:
-                move_by_hand(machines, database, old)
-            print(f"moves: {time.strftime('%T')} {number}: {fault} {old}, {seconds} s", flush=True)
-            moved = move(machines, old, fault, seconds)
-            for database, delay in moved.items():
-                delays[database].append(delay)
-            text = ", ".join(f"{database} {delay:.1f} s" for database, delay in moved.items())
-            print(f"moves: served again: {text}", flush=True)
-        crash_and_check(machines)
-    for database, times in delays.items():
-        check(times, f"{database}: has never moved")
-        figures = f"{min(times):.1f}, {statistics.median(times):.1f}, {max(times):.1f}"
-        print(f"moves: {database}: {len(times)} moves; least, median, most: {figures} s")
+    results = defaultdict(list)
+    clients = [Client(database) for database in DATABASES]
+    addresses = {database.address for database in DATABASES}
+    with without_web_load(machines), installed(machines), watching(machines, addresses) as watch:
+        with inserting(clients):
+            checked = 0.0
+            for number, fault in enumerate(islice(cycle(FAULTS), MOVES)):
+                # Each fault hits a leader and a follower in turn.
+                is_leader = (number + number // len(FAULTS)) % 2 == 1
+                old = machines[number % len(machines)]
+                gather(machines, old, is_leader)
+                check_addresses(watch, checked, None, 0)
+                role = "leader" if is_leader else "follower"
+                title = f"{number + 1}: {fault.name} {old}, {role}; load {os.getloadavg()[0]:.1f}"
+                print(f"moves: {time.strftime('%T')} {title}", flush=True)
+                for database, times in move(machines, clients, watch, fault, old).items():
+                    print(f"moves:   {database}: {times} s", flush=True)
+                    results[fault.name, database].append(times)
+                checked = time.time()
+            summarize(results)
+            fail_all(machines, clients)
+            check_addresses(watch, checked, None, 0)
+        found = holders(machines, DATABASES)
+        for client in clients:
+            found[client.database].run(client.database.verify)
+            print(f"moves: {client.database}: {client.check_rows()} rows", flush=True)
 
 
-def unit_without_lock(database: Database) -> str:
-    return re.sub(r"/usr/sbin/dfsctl lock \S+ flock -F \S+", "env", database.unit())
+def with_long_lease(block: str) -> str:
+    """A check would fail while the database waits for its volume."""
+    return re.sub(r"check .*", "lease 600", block)
 
 
 def long_outage(machines: list[Machine]) -> None:
-    """The switch fails for two minutes, and databases that run on one node get no error."""
-    busy, quiet, _ = machines
-    holders = {each: busy if each in (MARIA, CONTAINED) else quiet for each in DATABASES}
-    with without_web_load(machines), installed(machines, unit_without_lock):
-        start = time.time()
-        for database, holder in holders.items():
-            holder.run(f"systemctl start rows {database}")
-            server(machines, database, 0)
-        quiet.run("systemctl stop rows")
-        known = {database: errors(holder, database) for database, holder in holders.items()}
-        with ExitStack() as stack:
-            for machine in machines:
-                stack.enter_context(machine.cut_off())
-            # Without "wait yes", calls that begin this late would fail at once.
-            time.sleep(SHORT)
-            quiet.run("systemctl start rows")
-            time.sleep(OUTAGE - SHORT)
-        since = time.monotonic()
-        for database, holder in holders.items():
-            server(machines, database, since)
-            new = errors(holder, database)[len(known[database]) :]
+    """The switch fails for two minutes, and services with a longer lease get no error."""
+    with without_web_load(machines), installed(machines, edit=with_long_lease):
+        found = holders(machines, DATABASES)
+        clients = [Client(database, inside=holder) for database, holder in found.items()]
+        early = [client for client in clients if client.database in (MARIA, LMDB)]
+        late = [client for client in clients if client not in early]
+        with inserting(late):
+            pass
+        with inserting(early), ExitStack() as stack:
+            start = time.time()
+            known = {client: len(client.errors()) for client in clients}
+            with on_each(machines, Machine.cut_off):
+                # Without "wait yes", calls that begin this late would fail at once.
+                time.sleep(SHORT)
+                for client in late:
+                    stack.enter_context(client.inserting())
+                time.sleep(OUTAGE - SHORT)
+            check(check_all(machines, clients) == found, "a service has moved")
+        for client in clients:
+            database = client.database
+            new = client.errors()[known[client] :]
             check(not new, f"{database}: {len(new)} errors: {new[:1]}")
-            journal = holder.journal(f"--unit={database}", f"--since=@{start:.0f}")
-            logged = re.findall(r"(?i).*(?:output error|read-only file|restart job).*", journal)
+            journal = found[database].journal(f"--unit={database.unit}", f"--since=@{start:.6f}")
+            logged = re.findall(r"(?i).*(?:output error|read-only file|stopping|start).*", journal)
             check(not logged, f"{database}: {logged[:1]}")
-            check_rows(machines, database, holder)

@@ -25,6 +25,7 @@ from machines import WORK, Machine, check, wait_until
 from manual import example
 from servers import (
     issue_certificate,
+    members,
     provision,
     settle,
     try_to_provision,
@@ -199,11 +200,6 @@ def backup(machines: list[Machine]) -> None:
     check(re.search(r"Files: +0 new, +1 changed, +20 unmodified", by_restic), by_restic)
     machine.run("borg extract --stdout /root/borg::tue snap/daily/docs/1 | grep -x tue")
     machine.run(restic + "restic dump latest /snap/daily/docs/1 | grep -x tue")
-
-
-def members(machine: Machine) -> dict[int, str]:
-    names = json.loads(machine.run("dfsctl -j show names"))["names"]
-    return {node["id"]: node["name"] for node in names if not node["removed"]}
 
 
 def check_three_voters(machines: list[Machine]) -> None:

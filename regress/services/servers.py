@@ -13,6 +13,7 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 """Sets up the cluster and its services by the manual, and checks what they have promised."""
 
+import json
 import re
 import shlex
 import shutil
@@ -94,7 +95,7 @@ ExecStop=cp /proc/sys/kernel/random/boot_id /srv/stopped.%H
 def prepare_given() -> None:
     """Fills the directory that all machines see as /given, except for the packages."""
     GIVEN.mkdir(parents=True)
-    for program in "load.py", "rows.py", "tdb_client.py":
+    for program in "lmdb_server.py", "load.py", "rows.py", "tdb_client.py":
         shutil.copy(Path(__file__).with_name(program), GIVEN)
     quietly(
         *("openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=test"),
@@ -121,7 +122,7 @@ def install_dfsd(machine: Machine, package: str) -> None:
 
 def try_to_provision(machine: Machine, member: Machine, host: str) -> CompletedProcess[str]:
     """Runs the manual's script, as if the machine had that host name."""
-    script = f"member={member}\nhostname() {{ echo {host}; }}\n{SSH}{example('| dfsctl join')}"
+    script = f"member={member}\nhostname() {{ echo {host}; }}\n{SSH}{example('token $name')}"
     request = machine.records / "ssh.request"
     with ThreadPoolExecutor() as pool:
         result = pool.submit(machine.attempt, script)
@@ -145,6 +146,11 @@ def form_cluster(machines: list[Machine], package: str) -> None:
     first.run(example("dfsctl init prod"))
     for machine in others:
         provision(machine, first)
+
+
+def members(machine: Machine) -> dict[int, str]:
+    names = json.loads(machine.run("dfsctl -j show names"))["names"]
+    return {node["id"]: node["name"] for node in names if not node["removed"]}
 
 
 def add_drop_in(machine: Machine) -> None:
