@@ -170,7 +170,7 @@ def move_in(machines: list[Machine], database: Database, edit: Callable[[str], s
     first = machines[0]
     first.run(f"systemctl start {database.unit}\n{database.prepare}")
     on_all(machines, lambda machine: machine.run(database.example("disable --now postgresql")))
-    first.run(database.example("cp -a /var/lib/postgresql"))
+    first.run(database.example("-C /var/lib/postgresql"))
     for machine in machines:
         machine.run(edit(database.example('service "pg"')))
 

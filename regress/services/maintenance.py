@@ -89,7 +89,7 @@ def back_up_and_restore(machines: list[Machine], database: Database) -> None:
         earlier = set(client.acknowledged())
         client.wait_for_row()
     later = client.acknowledged().keys() - earlier
-    for way in "snapshot restore mon", "dfsctl import /pg":
+    for way in "snapshot restore mon", "/dfs/pg.old":
         machine.run(database.example(way))
         stored = client.stored()
         check(before <= stored, f"{database}: {way}: {len(before - stored)} rows are missing")
@@ -104,15 +104,24 @@ def back_up_and_restore(machines: list[Machine], database: Database) -> None:
         machine.run(f"dfsctl snapshot drop {name}")
 
 
+def upgrade_package(machines: list[Machine]) -> None:
+    """The machines have no mirror, so dpkg-reconfigure runs the scripts of the packages."""
+    holder = holders(machines, (POSTGRES,))[POSTGRES]
+    with drained(holder):
+        holder.run(example("apt install").replace("apt install", "dpkg-reconfigure -f noninteractive"))
+    holder.run(f"dfsctl service move {POSTGRES} {holder}")
+
+
 def maintenance(machines: list[Machine]) -> None:
     """Each database is backed up and restored, and the alert rules follow a service."""
-    with without_web_load(machines):
-        with installed(machines):
-            for database in DATABASES:
-                back_up_and_restore(machines, database)
-        with installed(machines, (POSTGRES,)):
-            machines[0].run(example("dfsctl service move"))
-            service_alerts(machines)
+    with without_web_load(machines), installed(machines):
+        machines[0].run(example("dfsctl service move"))
+        for database in DATABASES:
+            back_up_and_restore(machines, database)
+            if database is not POSTGRES:
+                machines[0].run(f"dfsctl service stop {database}")
+        upgrade_package(machines)
+        service_alerts(machines)
 
 
 def listeners(machines: list[Machine]) -> list[Machine]:

@@ -24,7 +24,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import astuple, dataclass
 from itertools import cycle, islice
 
-from addresses import Watch, watching
+from addresses import Watch, local_addresses, watching
 from databases import (
     DATABASES,
     LMDB,
@@ -39,6 +39,7 @@ from databases import (
 from faults import SHORT, leader
 from machines import Machine, check, on_all, wait_until
 from manual import example
+from servers import EXPECTED_CRASHES, crashes
 
 MOVES = int(os.environ.get("MOVES", "30"))
 OUTAGE = 120
@@ -108,6 +109,15 @@ def without_web_load(machines: list[Machine]) -> Iterator[None]:
         on_all(machines, lambda machine: machine.run("systemctl enable --now clients writer"))
 
 
+@contextmanager
+def losing_volumes(machines: list[Machine]) -> Iterator[None]:
+    """MariaDB aborts if a write fails, and LMDB gets SIGBUS from a mapping of a dead volume."""
+    pattern = re.compile(r"mariadb\.service: .*status=6/ABRT|lmdb\.service: .*status=7/BUS")
+    earlier = set(crashes(machines))
+    yield
+    EXPECTED_CRASHES.update(filter(pattern.search, set(crashes(machines)) - earlier))
+
+
 def logged_at(machine: Machine, pattern: str, since: float) -> float:
     """Returns the time of the machine's first such message since then."""
 
@@ -136,10 +146,10 @@ def measure(client: Client, fault: Fault, old: Machine, new: Machine, since: flo
 
 def check_all(machines: list[Machine], clients: list[Client]) -> dict[Database, Machine]:
     """Waits until everything works again without help, checks the rows, and returns the holders."""
-    found = holders(machines, DATABASES)
     for client in clients:
         client.wait_for_row()
         client.check_rows()
+    found = holders(machines, DATABASES)
     for machine in machines:
         for database in DATABASES:
             if found[database] is not machine:
@@ -186,12 +196,13 @@ def move(
         client.wait_for_row()
     failures_before = failures(old)
     start = time.time()
-    with fault.inflict(old):
-        inflicted = time.time()
-        successors = holders(others, DATABASES)
-        for client in clients:
-            client.wait_for_row()
-    check_all(machines, clients)
+    with losing_volumes([] if fault.is_planned else [old]):
+        with fault.inflict(old):
+            inflicted = time.time()
+            successors = holders(others, DATABASES)
+            for client in clients:
+                client.wait_for_row()
+        check_all(machines, clients)
     if fault.is_planned:
         check(failures(others[0]) == failures_before, f"{fault.name}: {services(others[0])}")
     overlap = check_addresses(watch, start, old if fault.disables_dfsd else None, inflicted)
@@ -216,10 +227,11 @@ def on_each(
 def fail_all(machines: list[Machine], clients: list[Client]) -> None:
     """The switch fails until all services have ended, and later all machines die.  Some damage
     shows only in such a recovery."""
-    with on_each(machines, Machine.cut_off):
-        for machine in machines:
-            machine.wait_for(f"! ip address | grep -F {' '.join(f'-e {c.address}/' for c in clients)}")
-    check_all(machines, clients)
+    addresses = {database.address for database in DATABASES}
+    with losing_volumes(machines):
+        with on_each(machines, Machine.cut_off):
+            wait_until("no address", lambda: all(map(addresses.isdisjoint, map(local_addresses, machines))))
+        check_all(machines, clients)
     with on_each(machines, Machine.killed):
         pass
     check_all(machines, clients)

@@ -35,6 +35,8 @@ STREAMS = ("page", "php", "smtp", "imap", "writer")
 MAILBOXES = (*USERS.values(), "dora")
 AS_WWW = "setpriv --reuid=www-data --regid=www-data --clear-groups"
 LIVE = "/dfs/ssl/live/example.org"
+# The messages about crashes that a step has caused on purpose.
+EXPECTED_CRASHES: set[str] = set()
 
 PHP = """<?php
 $db = new PDO("sqlite:/dfs/db/shared.db");
@@ -271,4 +273,4 @@ def crashes(machines: list[Machine]) -> list[str]:
         php = (machine.root / "var/log/php8.2-fpm.log").read_text()
         lines = (machine.journal() + php).splitlines()
         found += [f"{machine}: {text}" for text in lines if crash.search(text)]
-    return found
+    return [text for text in found if text not in EXPECTED_CRASHES]
