@@ -43,6 +43,7 @@ use crate::fs::{
 };
 use crate::histogram::Latencies;
 use crate::imsg::message;
+use crate::in_use::InUse;
 use crate::load::{Query, Report, Traffic};
 use crate::lock::{LockInfo, LockKind, LockRange};
 use crate::mask::ByteMask;
@@ -374,6 +375,9 @@ pub enum FsOp {
         range: LockRange,
         kind: LockKind,
         wait: bool,
+        /// A directory in which the kernel has the file, by which raftd refuses locks in the volume
+        /// of a service.  None for a lock that is allowed there.
+        dir: Option<InodeNo>,
     },
     /// Takes effect after the writes that precede it on its channel.
     Unlock {
@@ -474,6 +478,10 @@ pub enum FsOp {
     /// after `CONTACT_CHECK`.
     GetattrCurrent {
         ino: InodeNo,
+    },
+    /// For dfsctl only.  Asks for the directories in use that are at, above or below these paths.
+    InUse {
+        paths: Vec<TreePath>,
     },
 }
 
@@ -628,6 +636,8 @@ pub enum FsRep {
     DataOwner(Option<DataOwner>),
     /// Answers RemoteBytes.
     Mask(ByteMask),
+    /// Answers InUse.
+    InUse(Vec<InUse>),
 }
 
 message!(FusedToRaftd, 5, {

@@ -42,7 +42,7 @@
 //! | space accounting | `superblock`, `capacity`, `file_limit`, `minfree`, `quota`, `overwrite`, `recount` |
 //! | snapshots | `snapshot` |
 //! | sessions and locks | `session`, `absence`, `lock`, `lock_limit` |
-//! | services | `service` |
+//! | services; directories in use | `service`, `in_use` |
 //! | delegations | `delegation`, `revoked`, `inode_set`, `footprint` |
 //! | cluster membership | `member`, `node_name`, `token`, `rekey`, `replace`, `identity` |
 //! | offline repair | `fsck` |
@@ -70,6 +70,7 @@ pub mod file_limit;
 pub mod footprint;
 pub mod fsck;
 pub mod identity;
+pub mod in_use;
 pub mod inode;
 pub mod inode_set;
 pub mod lock;
