@@ -155,7 +155,7 @@ def conversion(machines: list[Machine]) -> None:
                     keys |= client.acknowledged().keys()
             for machine in machines:
                 machine.run(REDIS.example('service "pg"'))
-            first.wait_for("dfsctl health | grep 'service redis: runs nowhere: /redis is locked'")
+            first.wait_for("dfsctl health | grep 'service redis: .* has a lock in /redis'")
             check(keys <= client.stored(), "rows are lost by the old recipe")
         finally:
             on_all(machines, lambda machine: machine.run("systemctl disable --now old"))
