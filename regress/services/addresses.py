@@ -52,6 +52,7 @@ class Watch:
         self.machines = machines
         self.addresses = addresses
         self.tenures: list[Tenure] = []
+        self.examined = 0.0
         self.must_end = threading.Event()
 
     def follow(self) -> None:
@@ -71,8 +72,9 @@ class Watch:
                         current[address, machine] = Tenure(address, machine, after, after)
                         self.tenures.append(current[address, machine])
 
-    def overlaps(self, since: float) -> list[tuple[Tenure, Tenure]]:
-        """Returns the pairs that had one address at the same time, the earlier holder first."""
+    def overlaps(self) -> list[tuple[Tenure, Tenure]]:
+        """Returns the pairs that have shared an address since the last call, the earlier first."""
+        since, self.examined = self.examined, time.time()
         recent = [tenure for tenure in self.tenures if tenure.last > since]
         return [
             (old, new)

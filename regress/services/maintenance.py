@@ -89,6 +89,8 @@ def back_up_and_restore(machines: list[Machine], database: Database) -> None:
         earlier = set(client.acknowledged())
         client.wait_for_row()
     later = client.acknowledged().keys() - earlier
+    restore = database.example("snapshot restore mon").splitlines()[1]
+    check(not machine.succeeds(restore), f"{database}: restored while it was running")
     for way in "snapshot restore mon", "/dfs/pg.old":
         machine.run(database.example(way))
         stored = client.stored()
@@ -108,12 +110,14 @@ def upgrade_package(machines: list[Machine]) -> None:
     """The machines have no mirror, so dpkg-reconfigure runs the scripts of the packages."""
     holder = holders(machines, (POSTGRES,))[POSTGRES]
     with drained(holder):
-        holder.run(example("apt install").replace("apt install", "dpkg-reconfigure -f noninteractive"))
+        holder.run(
+            example("apt install").replace("apt install", "dpkg-reconfigure -f noninteractive")
+        )
     holder.run(f"dfsctl service move {POSTGRES} {holder}")
 
 
 def maintenance(machines: list[Machine]) -> None:
-    """Each database is backed up and restored, and the alert rules follow a service."""
+    """Backups and restores of each database, a package upgrade, and the alert rules."""
     with without_web_load(machines), installed(machines):
         machines[0].run(example("dfsctl service move"))
         for database in DATABASES:

@@ -41,5 +41,7 @@ def line(text: str, page: str = "dfs-guide.7") -> str:
 
 def table_row(first: str, page: str = "dfs-guide.7") -> list[str]:
     """Returns the cells of the only row of a table that begins with this cell."""
-    (found,) = re.findall(rf"(?m)^\.It ({re.escape(first)} Ta .*)", (TOP / "man" / page).read_text())
+    (found,) = re.findall(
+        rf"(?m)^\.It ({re.escape(first)} Ta .*)", (TOP / "man" / page).read_text()
+    )
     return found.split(" Ta ")

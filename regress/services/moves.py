@@ -43,6 +43,8 @@ from servers import EXPECTED_CRASHES, crashes
 
 MOVES = int(os.environ.get("MOVES", "30"))
 OUTAGE = 120
+ADDRESSES = {database.address for database in DATABASES}
+# The default lease of a service.
 LEASE = 3
 # dfs-posix(7): Linux removes an address this long after the lease, if dfsd cannot.
 ADDRESS_LIFETIME = 4
@@ -125,7 +127,9 @@ def logged_at(machine: Machine, pattern: str, since: float) -> float:
         for line in machine.journal(f"--since=@{since:.6f}", "--output=json").splitlines():
             entry = json.loads(line)
             if re.search(pattern, str(entry.get("MESSAGE"))):
-                microseconds = entry.get("_SOURCE_REALTIME_TIMESTAMP", entry["__REALTIME_TIMESTAMP"])
+                microseconds = entry.get(
+                    "_SOURCE_REALTIME_TIMESTAMP", entry["__REALTIME_TIMESTAMP"]
+                )
                 return int(microseconds) / 1e6
         return None
 
@@ -173,11 +177,11 @@ def failures(machine: Machine) -> int:
     return sum(service["failures"] for service in services(machine).values())
 
 
-def check_addresses(watch: Watch, since: float, disabled: Machine | None, at: float) -> float:
-    """No two machines may have had one address, except the one whose dfsd was disabled at that time,
-    for as long as the manual says.  Returns the longest overlap."""
+def check_addresses(watch: Watch, disabled: Machine | None = None, at: float = 0) -> float:
+    """No two machines may have shared an address.  A machine whose dfsd was disabled at the time
+    `at` may keep one for as long as the manual says.  Returns the longest overlap."""
     longest = 0.0
-    for old, new in watch.overlaps(since):
+    for old, new in watch.overlaps():
         overlap = min(old.last, new.last) - new.first
         text = f"{old.address}: on {old.machine} and {new.machine} for {overlap:.2f} s"
         check(old.machine is disabled, text)
@@ -205,11 +209,12 @@ def move(
         check_all(machines, clients)
     if fault.is_planned:
         check(failures(others[0]) == failures_before, f"{fault.name}: {services(others[0])}")
-    overlap = check_addresses(watch, start, old if fault.disables_dfsd else None, inflicted)
+    overlap = check_addresses(watch, old if fault.disables_dfsd else None, inflicted)
     if overlap:
-        print(f"moves:   {old} has kept an address for {overlap:.1f} s too long", flush=True)
+        print(f"moves:   two machines had one address for {overlap:.1f} s", flush=True)
     for database, new in successors.items():
-        seen = {it.machine for it in watch.tenures if it.address == database.address and it.last > start}
+        recent = (it for it in watch.tenures if it.last > start)
+        seen = {it.machine for it in recent if it.address == database.address}
         check(new in seen, f"{database}: its address was not seen on {new}")
     return {c.database: measure(c, fault, old, successors[c.database], start) for c in clients}
 
@@ -227,10 +232,13 @@ def on_each(
 def fail_all(machines: list[Machine], clients: list[Client]) -> None:
     """The switch fails until all services have ended, and later all machines die.  Some damage
     shows only in such a recovery."""
-    addresses = {database.address for database in DATABASES}
+
+    def are_removed() -> bool:
+        return all(ADDRESSES.isdisjoint(local_addresses(machine)) for machine in machines)
+
     with losing_volumes(machines):
         with on_each(machines, Machine.cut_off):
-            wait_until("no address", lambda: all(map(addresses.isdisjoint, map(local_addresses, machines))))
+            wait_until("the removal of all addresses", are_removed)
         check_all(machines, clients)
     with on_each(machines, Machine.killed):
         pass
@@ -249,26 +257,23 @@ def moves(machines: list[Machine]) -> None:
     """The node that runs all databases fails and returns, MOVES times."""
     results = defaultdict(list)
     clients = [Client(database) for database in DATABASES]
-    addresses = {database.address for database in DATABASES}
-    with without_web_load(machines), installed(machines), watching(machines, addresses) as watch:
+    with without_web_load(machines), installed(machines), watching(machines, ADDRESSES) as watch:
         with inserting(clients):
-            checked = 0.0
             for number, fault in enumerate(islice(cycle(FAULTS), MOVES)):
                 # Each fault hits a leader and a follower in turn.
                 is_leader = (number + number // len(FAULTS)) % 2 == 1
                 old = machines[number % len(machines)]
                 gather(machines, old, is_leader)
-                check_addresses(watch, checked, None, 0)
+                check_addresses(watch)
                 role = "leader" if is_leader else "follower"
                 title = f"{number + 1}: {fault.name} {old}, {role}; load {os.getloadavg()[0]:.1f}"
                 print(f"moves: {time.strftime('%T')} {title}", flush=True)
                 for database, times in move(machines, clients, watch, fault, old).items():
                     print(f"moves:   {database}: {times} s", flush=True)
                     results[fault.name, database].append(times)
-                checked = time.time()
             summarize(results)
             fail_all(machines, clients)
-            check_addresses(watch, checked, None, 0)
+            check_addresses(watch)
         found = holders(machines, DATABASES)
         for client in clients:
             found[client.database].run(client.database.verify)
