@@ -322,6 +322,7 @@ impl Fused {
             dirty: options.dirty,
             maxage: None,
             local_lock: false,
+            service: None,
             async_close: false,
             async_append: options.async_append,
             ahead: options.ahead && !options.strict,
