@@ -144,7 +144,8 @@ def alerts(machines: list[Machine]) -> None:
     machine.wait_for("dfsctl health")
     healthy = scrape()
     rules = (TOP / "etc/examples/dfsd.rules.yml").read_text()
-    for name in re.findall(r"dfsd_\w+", rules):
+    # The step "maintenance" has services, and makes their rules fire.
+    for name in re.findall(r"dfsd_(?!service_)\w+", rules):
         check(re.search(rf"(?m)^{name}\b", healthy), f"{name}: no such metric")
     check_alerts([healthy], set())
     check_alerts([healthy, ""], {"DfsdDown"})
