@@ -25,6 +25,7 @@ from machines import WORK, Machine, check, wait_until
 from manual import example
 from servers import (
     issue_certificate,
+    members,
     provision,
     settle,
     try_to_provision,
@@ -143,7 +144,8 @@ def alerts(machines: list[Machine]) -> None:
     machine.wait_for("dfsctl health")
     healthy = scrape()
     rules = (TOP / "etc/examples/dfsd.rules.yml").read_text()
-    for name in re.findall(r"dfsd_\w+", rules):
+    # The step "maintenance" has services, and makes their rules fire.
+    for name in re.findall(r"dfsd_(?!service_)\w+", rules):
         check(re.search(rf"(?m)^{name}\b", healthy), f"{name}: no such metric")
     check_alerts([healthy], set())
     check_alerts([healthy, ""], {"DfsdDown"})
@@ -199,11 +201,6 @@ def backup(machines: list[Machine]) -> None:
     check(re.search(r"Files: +0 new, +1 changed, +20 unmodified", by_restic), by_restic)
     machine.run("borg extract --stdout /root/borg::tue snap/daily/docs/1 | grep -x tue")
     machine.run(restic + "restic dump latest /snap/daily/docs/1 | grep -x tue")
-
-
-def members(machine: Machine) -> dict[int, str]:
-    names = json.loads(machine.run("dfsctl -j show names"))["names"]
-    return {node["id"]: node["name"] for node in names if not node["removed"]}
 
 
 def check_three_voters(machines: list[Machine]) -> None:
