@@ -828,7 +828,7 @@ fn help_and_version() {
     assert_eq!(run(&["help", "frob"]), list);
     let entries = list.lines().filter_map(|line| line.strip_prefix("  "));
     for entry in entries.filter(|entry| !entry.starts_with(' ')) {
-        let is_group = ["log ", "show ", "snapshot "]
+        let is_group = ["log ", "service ", "show ", "snapshot "]
             .iter()
             .any(|g| entry.starts_with(g));
         let name = Vec::from_iter(entry.split(' ').take(1 + usize::from(is_group)));

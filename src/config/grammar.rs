@@ -14,14 +14,15 @@
 
 //! The statements and options of dfsd.conf(5).
 
-use super::check::{Draft, add_mount, add_peer, restrict_snapshot_mount};
+use super::check::{Draft, add_peer};
 use super::hook;
 use super::lex::Kind;
+use super::mount::{self, MOUNT_OPTIONS};
 use super::parser::{Keywords, Location, Parsed, Parser, Rule, lookup, many, one};
 use super::print;
 use super::service;
 use super::value::show;
-use common::conf::{self, DEFAULTS, Group, Mount, Peer, SnapshotAccess, Source};
+use common::conf::{self, DEFAULTS, Group, Peer, Source};
 use common::ctl::snapshot::Period;
 use common::fs::NodeId;
 use common::log::reason;
@@ -59,7 +60,7 @@ pub const STATEMENTS: &[Rule<Draft>] = &[
         draft.log_slow = Some(Duration::from_millis(millis));
         Ok(())
     }),
-    many("mount", mount),
+    many("mount", mount::parse),
     one("name", name).unreserved(),
     one("node", |p, draft, at| {
         draft.node = Some((NodeId(p.number("node", conf::NODE_RANGE, at)?), at.clone()));
@@ -94,38 +95,6 @@ const PEER_OPTIONS: &[Rule<PeerOptions>] = &[
         peer.id = Some(NodeId(p.number("id", conf::NODE_RANGE, at)?));
         Ok(())
     }),
-];
-
-pub const MOUNT_OPTIONS: &[Rule<Mount>] = &[
-    one("ahead", |p, m, _| p.yesno(&mut m.ahead)),
-    one("async append", |p, m, _| p.yesno(&mut m.async_append)),
-    one("async close", |p, m, _| p.yesno(&mut m.async_close)),
-    one("auto", |p, m, _| p.yesno(&mut m.auto)),
-    one("dirty", |p, m, _| p.yesno(&mut m.dirty)),
-    one("fence", fence).unreserved(),
-    one("grpid", |p, m: &mut Mount, _| p.yesno(&mut m.grpid)).unreserved(),
-    one("local lock", |p, m, _| p.yesno(&mut m.local_lock)),
-    one("maxage", |p, m, at| {
-        let seconds = p.number("maxage", conf::MAXAGE_RANGE, at)?;
-        m.maxage = Some(Duration::from_secs(seconds));
-        Ok(())
-    }),
-    one("noatime", |p, m, _| p.yesno(&mut m.noatime)),
-    one("nodev", |p, m, _| p.yesno(&mut m.nodev)),
-    one("noexec", |p, m, _| p.yesno(&mut m.noexec)),
-    one("nosuid", |p, m, _| p.yesno(&mut m.nosuid)),
-    one("read only", |p, m, _| p.yesno(&mut m.read_only)),
-    one("snapshots", snapshots).unreserved(),
-    one("strict", |p, m, _| p.yesno(&mut m.strict)),
-    one("subtree", |p, m, at| {
-        m.subtree = p.directory("subtree", at)?;
-        Ok(())
-    }),
-    one("timeout", |p, m, at| {
-        m.timeout = Duration::from_secs(p.number("timeout", conf::TIMEOUT_RANGE, at)?);
-        Ok(())
-    }),
-    one("wait", |p, m: &mut Mount, _| p.yesno(&mut m.wait)).unreserved(),
 ];
 
 pub const KEYWORDS: Keywords = Keywords {
@@ -251,39 +220,4 @@ fn peer(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
 
 fn hook(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
     hook::parse(p, &mut draft.hooks, at)
-}
-
-/// Parses `mount directory [{ options }]`.
-fn mount(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
-    let mut mount = Mount::new(draft.next_mount_id(), p.directory("mount", at)?);
-    if p.peek() == Kind::Open {
-        p.block("mount", MOUNT_OPTIONS, &mut mount)?;
-    }
-    if mount.snapshots.is_some() {
-        restrict_snapshot_mount(p, &mut mount, at);
-    }
-    add_mount(p, draft, mount, at);
-    Ok(())
-}
-
-/// Parses `fence process | mount`.
-fn fence(p: &mut Parser, mount: &mut Mount, _: &Location) -> Parsed<()> {
-    if p.take_word("mount") {
-        mount.fence_mount = true;
-    } else if !p.take_word("process") {
-        return Err(p.expected("process or mount after fence"));
-    }
-    Ok(())
-}
-
-/// Parses `snapshots yes | public | no`.
-fn snapshots(p: &mut Parser, mount: &mut Mount, _: &Location) -> Parsed<()> {
-    if p.take_word("yes") {
-        mount.snapshots = Some(SnapshotAccess::Root);
-    } else if p.take_word("public") {
-        mount.snapshots = Some(SnapshotAccess::Public);
-    } else if !p.take_word("no") {
-        return Err(p.expected("yes, public or no after snapshots"));
-    }
-    Ok(())
 }

@@ -23,6 +23,7 @@ mod grammar;
 mod hook;
 mod host;
 mod lex;
+mod mount;
 mod parser;
 mod print;
 mod service;

@@ -15,8 +15,8 @@
 //! The `service` statement: its options and their checks.
 
 use super::check::{Draft, add_mount};
-use super::grammar::MOUNT_OPTIONS;
 use super::lex::Kind;
+use super::mount::MOUNT_OPTIONS;
 use super::parser::{Location, Parsed, Parser, Rule, many, one};
 use super::print;
 use super::value::show;

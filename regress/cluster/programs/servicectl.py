@@ -74,10 +74,11 @@ def reported(severity, text):
 def inserts(path):
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
     fcntl.lockf(fd, fcntl.LOCK_EX)
-    while True:
-        write(fd, b"row\n")
-        os.fsync(fd)
-        yield
+    with os.fdopen(fd, "wb"):
+        while True:
+            write(fd, b"row\n")
+            os.fsync(fd)
+            yield
 
 
 # Without its directory the service waits.  Once that exists, the priorities choose.
@@ -109,7 +110,6 @@ for step in (
     lambda: (ctl("start", 1), ctl("wait", 1)),
     lambda: resync(3),
     lambda: kill_raftd(2),
-    lambda: kill_fused(2),
     lambda: configure(1, block(1, "priority 99")),
     lambda: configure(2, own_block(2, "timeout 50")),
     lambda: configure(1, own_block(1)),
@@ -117,6 +117,12 @@ for step in (
     step()
     writer.goes_on()
 writer.finish()
+# A change that is in progress when fused crashes may fail, as on any mount.
+rows = inserts(f"{volume(2)}/rows")
+next(rows)
+kill_fused(2)
+next(rows)
+rows.close()
 runs_on(2, fence=first["fence"], standbys=[3, 1])
 same(events(), [("start", 2)])
 same(logged(2, "output: checked"), 0)

@@ -38,6 +38,7 @@ mod config {
     pub mod grammar;
     mod hook;
     mod lex;
+    mod mount;
     pub mod parser;
     pub mod print;
     mod service;

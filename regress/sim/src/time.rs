@@ -23,6 +23,11 @@ pub fn now() -> Duration {
     Duration::from_nanos(NANOS.load(Relaxed))
 }
 
+/// What the calling host's boot clock shows instead.
+pub fn boottime() -> Duration {
+    raftd::env::clock::boottime().expect("clock_gettime")
+}
+
 /// A number that is greater than all earlier ones.
 pub fn stamp() -> u64 {
     NANOS.fetch_add(1, Relaxed) + 1

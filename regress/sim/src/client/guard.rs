@@ -18,10 +18,10 @@
 //! The command ignores SIGTERM, so it runs until the last promise ends.
 
 use super::control::Control;
-use super::protocol::boottime;
 use super::{Error, Result, Tenure};
 use crate::host::Host;
 use crate::report::count;
+use crate::time::boottime;
 use common::ctl::lock::{LockAction, LockRep, LockReq};
 use common::ctl::{CtlRep, CtlReq};
 use common::fs::InodeNo;

@@ -17,7 +17,7 @@
 //!
 //! It acts on an invalidation as late as fused may: only if raftd awaits that, or the lease has lapsed.
 
-use super::protocol::boottime;
+use crate::time::boottime;
 use common::fs::{Attr, InodeNo};
 use common::msg::{CacheGrant, FsOp, FsRep, RaftdToFused};
 use std::collections::{BTreeMap, BTreeSet};

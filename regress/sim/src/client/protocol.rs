@@ -21,6 +21,7 @@ use super::{Error, Pending, Reply};
 use crate::kernel;
 use crate::random::chance;
 use crate::report::count;
+use crate::time::boottime;
 use common::fs::{Attr, Cred, FsError, InodeNo, ReqId};
 use common::imsg::ImsgWriter;
 use common::lock::LockRange;
@@ -96,10 +97,6 @@ pub struct Protocol {
     pub recalls: u64,
     /// The data versions of the files that this connection has invalidated whole before Resumed.
     pub first_versions: BTreeMap<InodeNo, u64>,
-}
-
-pub fn boottime() -> Duration {
-    raftd::env::clock::boottime().expect("clock_gettime")
 }
 
 impl Protocol {

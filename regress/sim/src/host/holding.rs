@@ -16,9 +16,9 @@
 //! The lease stands for the addresses of the service.
 
 use super::Host;
-use crate::client::boottime;
 use crate::kernel::{HARNESS, process};
 use crate::report::count;
+use crate::time::boottime;
 use common::conf::Mount;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;

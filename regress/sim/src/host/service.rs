@@ -17,10 +17,10 @@
 
 use super::Host;
 use super::holding::Holding;
-use crate::client::boottime;
 use crate::kernel;
 use crate::random::millis;
 use crate::report::count;
+use crate::time::boottime;
 use common::conf::Mount;
 use common::hook::HookResult;
 use common::imsg::{Imsg, ImsgError, Imsgbuf, Message, ReadStatus};
