@@ -48,7 +48,10 @@ _dfsctl_command() {
 		'txn:change many paths atomically'
 		'minfree:show or set the reserve for root'
 		'top:show who causes load, and where'
-		'rekey:replace the key of this node') ;;
+		'rekey:replace the key of this node'
+		'drain:move all services off a node'
+		'service'
+		'undrain:allow services on a node again') ;;
 	dfsctl-cancel) specs=(':argument: ') ;;
 	dfsctl-lock) specs=('-w+[wait at most this long for the lock, then exit 75]:seconds: '
 		:file:_files '*:::program:_normal') ;;
@@ -74,7 +77,8 @@ _dfsctl_command() {
 		'snapshots:list the snapshots and schedules'
 		'tokens:list the valid join tokens'
 		'names:list the names of the nodes'
-		'cluster:list releases and last scrubs') ;;
+		'cluster:list releases and last scrubs'
+		'services:list the services of the cluster') ;;
 	dfsctl-stop) specs=('-I[ask before destroying anything]'
 		'-y[do not ask, even with -I]') ;;
 	dfsctl-address) specs=('-I[ask before destroying anything]'
@@ -166,6 +170,14 @@ _dfsctl_command() {
 		'-n+[show up to this many rows in each table; the default is 10]:rows: '
 		'-o+[rank the rows by ops (the default), read, write or time]:order: '
 		'-w+[measure for this long; the default is 2]:seconds: ') ;;
+	dfsctl-drain) specs=(':node: ') ;;
+	dfsctl-service) subcommands=('move:move a service to a node'
+		'start:start a service on the best node'
+		'stop:stop a service on all nodes') ;;
+	dfsctl-service-move) specs=(':argument: ' ':node: ') ;;
+	dfsctl-service-start) specs=(':argument: ') ;;
+	dfsctl-service-stop) specs=(':argument: ') ;;
+	dfsctl-undrain) specs=(':node: ') ;;
 # END rows
 	esac
 	(( $#subcommands )) && specs+=('(-):command:->command' '(-)*::argument:->argument')

@@ -17,7 +17,6 @@
 
 use super::Workload;
 use super::history::{History, now};
-use super::names::Area;
 use crate::check::Moment;
 use crate::check::linearize::Event;
 use crate::client::{Client, Error, Reply, Result};
@@ -185,21 +184,6 @@ impl<'a> Caller<'a> {
 
     pub fn unexpected(&self, error: FsError, op: &impl Debug) -> ! {
         fail!("unexpected error: {error}: {}: {op:?}", self.client.name)
-    }
-
-    /// Creates a permanent file or directory, unless an earlier attempt has.
-    pub fn make(
-        &self,
-        parent: &Area,
-        name: &str,
-        op: fn(InodeNo, Vec<u8>) -> FsOp,
-    ) -> Result<Area> {
-        let reply = match self.call(op(parent.ino, name.into())) {
-            Err(Error::Fs(FsError::Exists)) => self.call(walk(parent.ino, name)),
-            reply => reply,
-        };
-        let path = format!("{}/{name}", parent.path);
-        reply.map(|reply| Area::new(path, attr_of(reply).ino))
     }
 
     /// Makes the inode of a permanent path known to the client, unless it already is.

@@ -244,3 +244,20 @@ impl Caller<'_> {
         self.execute(area, op).map(drop)
     }
 }
+
+impl Caller<'_> {
+    /// Creates a permanent file or directory, unless an earlier attempt has.
+    pub fn make(
+        &self,
+        parent: &Area,
+        name: &str,
+        op: fn(InodeNo, Vec<u8>) -> FsOp,
+    ) -> Result<Area> {
+        let reply = match self.call(op(parent.ino, name.into())) {
+            Err(Error::Fs(FsError::Exists)) => self.call(walk(parent.ino, name)),
+            reply => reply,
+        };
+        let path = format!("{}/{name}", parent.path);
+        reply.map(|reply| Area::new(path, attr_of(reply).ino))
+    }
+}
