@@ -148,7 +148,9 @@ fn shipped_example() {
     let lines = text.lines().map(|l| if is_option(l) { &l[1..] } else { l });
     dir.put("dfsd.conf", lines.collect::<Vec<_>>().join("\n"));
     let printed = prints(&dir, "dfsd.conf", &[]);
-    assert_eq!(printed.matches("mount ").count(), 4);
+    // One of the mounts is that of the service.
+    assert_eq!(printed.matches("mount ").count(), 5);
+    assert_eq!(printed.matches("service ").count(), 1);
 }
 
 /// The lines between .Bd and .Ed, as the reader sees them.
