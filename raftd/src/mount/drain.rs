@@ -38,6 +38,7 @@ use futures_util::future::join_all;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::task::JoinHandle;
 
 /// How often a drain checks for mounts that reconnect, and for the replies to dfsctl.
 const POLL: Duration = Duration::from_millis(20);
@@ -109,8 +110,8 @@ impl Mounts {
 
     /// Refuses all new changes until those already accepted have their final result.  Apply does
     /// that after a lock is lost, but cannot if the log has no record of the loss, as after a
-    /// rejoin.
-    pub(super) fn fence_until_drained(self: &Arc<Self>) {
+    /// rejoin.  The returned task ends with the fence.
+    pub(super) fn fence_until_drained(self: &Arc<Self>) -> JoinHandle<()> {
         log_debug!("loss of locks: reported, without a record");
         self.fences.fetch_add(1, Ordering::SeqCst);
         let mounts = self.clone();
@@ -118,7 +119,7 @@ impl Mounts {
             mounts.locks.drains.wait(true).await;
             mounts.fences.fetch_sub(1, Ordering::SeqCst);
             log_debug!("loss of locks: confirmed, without a record");
-        });
+        })
     }
 
     /// Whether `fence_until_drained` is refusing all changes, because a mount has lost a lock.

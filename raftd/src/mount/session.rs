@@ -39,6 +39,9 @@ impl Mounts {
         let saved = self.proposer.journal().saved_session();
         let are_mounts_new = !self.proposer.journal().has_had_session();
         self.catch_up().await;
+        let fence = self
+            .has_forgotten_commands()
+            .then(|| self.fence_until_drained());
         let resumed = saved.filter(|saved| self.try_resume(*saved));
         if resumed.is_none() {
             self.end_commands().await;
@@ -56,6 +59,24 @@ impl Mounts {
             self.commands.inherit(session).await;
         }
         settled.send_replace(true);
+        if let Some(fence) = fence {
+            let _ = fence.await;
+        }
+        let journal = self.proposer.journal();
+        if journal.command_session().is_some() {
+            journal.set_command_session(Some(self.wait_session().await));
+        }
+    }
+
+    /// Whether commands have held locks in a session that the next one does not inherit from, as
+    /// after a rejoin.  The mounts may still hold their changes, and apply would accept those.
+    fn has_forgotten_commands(&self) -> bool {
+        let node = self.read_barrier.peers().me.node;
+        self.proposer.journal().command_session().is_some_and(|id| {
+            let record = session::session(&self.store.meta().read(), id);
+            let record = record.unwrap_or_else(|e| self.store.exit_on_error(e, "store"));
+            record.is_none_or(|record| record.node != node)
+        })
     }
 
     /// Waits until this node has applied all that was committed before its start.

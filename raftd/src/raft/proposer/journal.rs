@@ -17,9 +17,9 @@
 //! of raftd, and ends with the mounts.  Its slots are written under the window's lock.
 //!
 //! It consists of 64-bit words.  A header is followed by a ring of `SLOTS` slots, one for each
-//! mutation of a mount and each fsync(2) that reports a lost change.  Last come `UNREPORTED` words,
-//! each 0 or the key of a mount whose next fsync(2) must report one.  After any change to this
-//! layout, `MAGIC` must change too.
+//! mutation of a mount and each fsync(2) that reports a lost change.  Then come `UNREPORTED` words,
+//! each 0 or the key of a mount whose next fsync(2) must report one, and last the word of
+//! `command_session`.  Words added at the end start as 0; any other change needs a new `MAGIC`.
 //!
 //! | word | header                                    | slot                                   |
 //! | ---- | ----------------------------------------- | -------------------------------------- |
@@ -48,7 +48,8 @@ const SLOTS: u64 = 16384;
 const ROW: usize = 8;
 /// The most mounts with an unreported loss, including those that have just been replaced.
 const UNREPORTED: usize = 2 * MOUNTS_MAX;
-pub const WORDS: usize = (1 + SLOTS as usize) * ROW + UNREPORTED;
+const COMMAND_SESSION: usize = (1 + SLOTS as usize) * ROW + UNREPORTED;
+pub const WORDS: usize = COMMAND_SESSION + 1;
 /// The operation was acknowledged, and is not known to be committed.  Its result is a prediction.
 const SPECULATIVE: u64 = 1 << 8;
 
@@ -347,10 +348,24 @@ impl Journal {
         self.set(Header::Losses, count);
     }
 
-    /// The words at the end of the journal: each is 0, or the key of a mount whose next fsync(2)
+    /// The session in which commands may hold locks, or may have changes on their way from under
+    /// locks.  The log forgets such locks when the node rejoins, and no fused knows of them.
+    pub fn command_session(self) -> Option<SessionId> {
+        let id = Row(self.0).get(COMMAND_SESSION);
+        (id != 0).then_some(SessionId(id))
+    }
+
+    pub fn set_command_session(self, session: Option<SessionId>) {
+        Row(self.0).set(COMMAND_SESSION, session.map_or(0, |id| id.0));
+    }
+
+    /// The words after the ring: each is 0, or the key of a mount whose next fsync(2)
     /// must report a lost change.
     fn unreported(self) -> impl Iterator<Item = &'static AtomicU64> {
-        self.0.iter().skip(WORDS - UNREPORTED)
+        self.0
+            .iter()
+            .take(COMMAND_SESSION)
+            .skip(COMMAND_SESSION - UNREPORTED)
     }
 
     /// Records that the next fsync(2) of `mount` must fail.

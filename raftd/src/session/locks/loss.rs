@@ -28,7 +28,7 @@
 use super::{LockTable, Locks, TICK, fail_all};
 use crate::env::clock::tick;
 use crate::env::task::spawn;
-use crate::fs::lock::{self, LOCAL_IDS};
+use crate::fs::lock::{self, LOCAL_IDS, Lock};
 use crate::fs::op::Op;
 use common::fs::{InodeNo, SessionId};
 use common::{log_debug, log_warnx};
@@ -110,6 +110,36 @@ impl Locks {
                 }
             }
             was_valid = is_valid;
+            self.forget_commands();
+        }
+    }
+
+    /// Records in the journal that a command requests a lock.  The record of an earlier session
+    /// stays, because it stands for changes that have yet to be refused (mount/session.rs).
+    pub(super) fn record_command(&self) {
+        let journal = self.proposer.journal();
+        if journal.command_session().is_none() {
+            journal.set_command_session(self.proposer.session());
+        }
+    }
+
+    /// Clears that record once no command is left, and the log has released their locks, which
+    /// follows their last changes.
+    fn forget_commands(&self) {
+        let journal = self.proposer.journal();
+        let Some(session) = journal.command_session() else {
+            return;
+        };
+        let has_commands = |table: &LockTable| table.mounts.values().any(|it| it.is_command);
+        if self.proposer.session() != Some(session) || has_commands(&self.table.lock()) {
+            return;
+        }
+        let is_for_command = |(_, lock, _): &(_, Lock, _)| lock.is_for_command();
+        let has_locks = self.of_session(session).iter().any(is_for_command);
+        let lost = lock::lost_files(&self.store.meta().read(), session);
+        let table = self.table.lock();
+        if !has_locks && lost.is_ok_and(|files| files.is_empty()) && !has_commands(&table) {
+            journal.set_command_session(None);
         }
     }
 

@@ -241,7 +241,7 @@ impl Caller<'_> {
     }
 
     /// Locks like dfsctl, for a command that uses the mount.
-    fn lock_by_dfsctl(&self, wait: Option<Duration>, time: Duration) -> Result {
+    pub fn lock_by_dfsctl(&self, wait: Option<Duration>, time: Duration) -> Result {
         let mount = &self.client;
         let action = LockAction::Acquire {
             path: PATH.into(),

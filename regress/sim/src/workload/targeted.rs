@@ -61,6 +61,13 @@ impl Workload {
         });
     }
 
+    /// Like `hold_lock`, for a command under dfsctl lock.
+    pub fn hold_command_lock(self: &Arc<Self>, host: &Host, time: Duration) {
+        self.start(host, move |caller| {
+            caller.lock_by_dfsctl(Some(LOCK_WAIT), time)
+        });
+    }
+
     /// Like `hold_lock`, for a random kind of lock.
     pub fn hold_any_lock(self: &Arc<Self>, host: &Host, time: Duration) {
         self.start(host, move |caller| {

@@ -15,6 +15,7 @@
 //! Scripted tests of joins, removals, replacements and recoveries.
 
 use super::Scenario;
+use crate::host::Host;
 use crate::kernel::disk::Area;
 use crate::random::{chance, millis};
 use crate::scenario::cluster::Cluster;
@@ -25,10 +26,13 @@ use crate::scenario::formation::Layout;
 use crate::scenario::membership::{or_done, wipe};
 use crate::scenario::node::{Node, Phase};
 use crate::scenario::{ms, secs};
+use crate::workload::Workload;
 use common::ctl::CtlReq;
 use common::ctl::MemberRole::{Learner, Voter, Witness};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::thread::sleep;
+use std::time::Duration;
 
 pub const SCENARIOS: &[Scenario] = scenarios![
     token_of_lagging_node,
@@ -41,6 +45,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     recovery_during_replacement,
     recovery_of_replaced_node,
     replaced_lock_holder,
+    replaced_holder_of_command_lock,
     rejoined_leader,
     interrupted_rekeys,
     missed_rekeys,
@@ -223,9 +228,9 @@ fn recovery_of_replaced_node() {
 }
 
 /// Restarts raftd with a corrupt log while `node` holds the lock.  It tries to resume its session.
-fn damage_lock_holder(cluster: &Cluster, node: &Node) {
+fn damage_lock_holder(cluster: &Cluster, node: &Node, hold: fn(&Arc<Workload>, &Host, Duration)) {
     cluster.retry("lock", || {
-        cluster.workload.hold_lock(&node.host, secs(8));
+        hold(&cluster.workload, &node.host, secs(8));
         sleep(ms(100));
         let locks = node.locks()?;
         let id = node.state().id;
@@ -241,7 +246,25 @@ fn damage_lock_holder(cluster: &Cluster, node: &Node) {
 /// A node serves after a rejoin that has ended its session just as its locks expired.
 fn replaced_lock_holder() {
     let cluster = Cluster::form(Layout::static_peers(3));
-    damage_lock_holder(&cluster, &cluster.node(cluster.leader() % 3 + 1));
+    let node = cluster.node(cluster.leader() % 3 + 1);
+    damage_lock_holder(&cluster, &node, Workload::hold_lock);
+    cluster.finish();
+}
+
+/// The changes of a command wait in its mount while the node rejoins, and a rival takes its lock.
+/// They must fail, although neither the log nor fused knows of that lock.
+fn replaced_holder_of_command_lock() {
+    let cluster = Cluster::form(Layout::static_peers(3));
+    let leader = cluster.node(cluster.leader());
+    let node = cluster.node(leader.index() % 3 + 1);
+    damage_lock_holder(&cluster, &node, Workload::hold_command_lock);
+    cluster.retry("rival", || {
+        cluster.workload.hold_lock(&leader.host, ms(200));
+        sleep(ms(500));
+        let id = node.state().id;
+        let is_kept = leader.locks()?.iter().any(|lock| lock.node == id);
+        (!is_kept).then_some(()).ok_or("not granted".into())
+    });
     cluster.finish();
 }
 
@@ -251,7 +274,7 @@ fn rejoined_leader() {
     let leader = cluster.node(cluster.leader());
     let node = cluster.node(leader.index() % 3 + 1);
     // The old ID remains until its lock has expired.
-    damage_lock_holder(&cluster, &node);
+    damage_lock_holder(&cluster, &node, Workload::hold_lock);
     cluster.retry("transfer", || match node.own_row()?.id {
         id if id == node.state().id => Err("not rejoined".into()),
         id => leader.command(CtlReq::Transfer(Some(id))),
