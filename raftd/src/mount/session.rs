@@ -39,9 +39,11 @@ impl Mounts {
         let saved = self.proposer.journal().saved_session();
         let are_mounts_new = !self.proposer.journal().has_had_session();
         self.catch_up().await;
-        let fence = self
-            .has_forgotten_commands()
-            .then(|| self.fence_until_drained());
+        let mut fence = None;
+        if self.has_forgotten_commands() {
+            self.commands.outlast_forgotten().await;
+            fence = Some(self.fence_until_drained());
+        }
         let resumed = saved.filter(|saved| self.try_resume(*saved));
         if resumed.is_none() {
             self.end_commands().await;
@@ -59,6 +61,7 @@ impl Mounts {
             self.commands.inherit(session).await;
         }
         settled.send_replace(true);
+        // The record moves to the new session only after the fence, so that a crash repeats that.
         if let Some(fence) = fence {
             let _ = fence.await;
         }
@@ -68,7 +71,7 @@ impl Mounts {
         }
     }
 
-    /// Whether commands have held locks in a session that the next one does not inherit from, as
+    /// Whether commands have held locks in a session that the log no longer has for this node ID, as
     /// after a rejoin.  The mounts may still hold their changes, and apply would accept those.
     fn has_forgotten_commands(&self) -> bool {
         let node = self.read_barrier.peers().me.node;

@@ -213,6 +213,9 @@ impl CommandLocks {
                 HOOK_OWNER => self.adopt(ino, &lock, until, false),
                 _ => self.adopt(ino, &lock, until.max(claimed_by), false),
             }
+            if is_held {
+                self.locks.record_command();
+            }
         }
         self.locks.inherit(session).await;
         self.is_known.send_replace(true);
@@ -236,6 +239,15 @@ impl CommandLocks {
             tick(TICK).await;
         }
         self.is_known.send_replace(false);
+    }
+
+    /// Waits until all commands under the previous raftd's locks must have ended, when the log no
+    /// longer tells which those are.
+    pub async fn outlast_forgotten(&self) {
+        let limit = self.locks.lease.length().min(PROMISE_MAX).max(STOP_GRACE);
+        while now() < self.started.saturating_add(limit + PROMISE_MARGIN) {
+            tick(TICK).await;
+        }
     }
 
     /// Waits until the locks of the previous raftd can be claimed.
@@ -314,6 +326,7 @@ impl CommandLocks {
         }
         let end = now().saturating_add(left + PROMISE_MARGIN);
         entry.ended_by = entry.ended_by.max(end);
+        self.locks.record_command();
         Some(left)
     }
 

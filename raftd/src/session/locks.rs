@@ -417,10 +417,6 @@ impl Locks {
             self.cancel_detached(repeats).await;
             return done(0, Err(FsError::NoQuorum));
         }
-        let is_command = |locker: &Arc<Locker>| locker.is_command;
-        if self.table.lock().mounts.get(&mount).is_some_and(is_command) {
-            self.record_command();
-        }
         let permit = self.proposer.acquire(0).await;
         let mut table = self.table.lock();
         let entry = table.mounts.get(&mount).cloned();

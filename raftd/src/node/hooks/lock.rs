@@ -97,6 +97,7 @@ impl<'a> HookLock<'a> {
             result = granted => result.ok()?.ok()?,
             () = lock.lost() => return None,
         };
+        locks.record_command();
         Some(lock)
     }
 

@@ -19,7 +19,8 @@
 //! It consists of 64-bit words.  A header is followed by a ring of `SLOTS` slots, one for each
 //! mutation of a mount and each fsync(2) that reports a lost change.  Then come `UNREPORTED` words,
 //! each 0 or the key of a mount whose next fsync(2) must report one, and last the word of
-//! `command_session`.  Words added at the end start as 0; any other change needs a new `MAGIC`.
+//! `command_session`, which is 0 after an upgrade from 0.4.0.  Any change to this layout needs a new
+//! `MAGIC`, and moves the write history that follows the journal.
 //!
 //! | word | header                                    | slot                                   |
 //! | ---- | ----------------------------------------- | -------------------------------------- |
@@ -348,8 +349,8 @@ impl Journal {
         self.set(Header::Losses, count);
     }
 
-    /// The session in which commands may hold locks, or may have changes on their way from under
-    /// locks.  The log forgets such locks when the node rejoins, and no fused knows of them.
+    /// The session in which commands may hold locks, or may have pending changes that they made
+    /// under one.  The log forgets such locks when the node rejoins, and no fused knows of them.
     pub fn command_session(self) -> Option<SessionId> {
         let id = Row(self.0).get(COMMAND_SESSION);
         (id != 0).then_some(SessionId(id))

@@ -114,17 +114,17 @@ impl Locks {
         }
     }
 
-    /// Records in the journal that a command requests a lock.  The record of an earlier session
+    /// Records in the journal that a command may run under a lock.  The record of an earlier session
     /// stays, because it stands for changes that have yet to be refused (mount/session.rs).
-    pub(super) fn record_command(&self) {
+    pub fn record_command(&self) {
         let journal = self.proposer.journal();
         if journal.command_session().is_none() {
             journal.set_command_session(self.proposer.session());
         }
     }
 
-    /// Clears that record once no command is left, and the log has released their locks, which
-    /// follows their last changes.
+    /// Clears the journal's `command_session` once no command is left, and the log has released
+    /// their locks, which follows their last changes.
     fn forget_commands(&self) {
         let journal = self.proposer.journal();
         let Some(session) = journal.command_session() else {
