@@ -296,7 +296,6 @@ for name, unit in UNITS.items():
         eventually(lambda: is_confined_in_unit(pid) and is_confined_in_unit(*children(pid)))
         [reader] = children(pid)
     eventually(lambda reader=reader: has_exited(reader))
-same(unseen, set())
 
 print("without CAP_SYS_PTRACE and CAP_DAC_READ_SEARCH")
 run("setpriv", "--bounding-set", "-sys_ptrace,-dac_read_search", *CTL, "start", "1")
@@ -309,3 +308,14 @@ same(os.listdir(f"{A}/third/new"), [])
 os.rename(f"{B}/third/new", f"{B}/third/last")
 eventually(lambda: not os.path.exists(f"{A}/third/new"))
 same(os.listdir(f"{A}/third/last"), [])
+
+print("the process of a service")
+os.mkdir(f"{A}/volume")
+with open(run(*CTL, "conf", "1").strip(), "a") as conf:
+    conf.write(f'service "db" {{\nmount "{CLUSTER}/volume" subtree "/volume"\nstart "true"\nstop "true"\n}}\n')
+os.mkdir(f"{CLUSTER}/volume")
+run(*DFSCTL, "reload")
+search = ["pgrep", "-P", str(parent()), "-f", "dfsd: service db"]
+eventually(lambda: subprocess.run(search, capture_output=True, check=False).returncode == 0)
+compare("service", int(run(*search)))
+same(unseen, set())
