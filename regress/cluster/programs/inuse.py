@@ -214,7 +214,10 @@ does(2, "reload")
 eventually(lambda: state_of_service() == "running", "not running")
 RUNNING = "/top/app is in use by service app on node 2"
 all_refuse(RUNNING)
-refuses(1, RUNNING, 1, "lock", "/top/app", *command(1, "put", "/top/app/new"))
+# A lock is no way around that, because it is refused itself.
+locked = attempt(1, "lock", "/top/app", *command(1, "put", "/top/app/new"))
+same((locked.returncode, b"belongs to a service" in locked.stderr), (69, True), locked)
+check(not os.path.exists(f"{A}/top/app/new"))
 does(1, "put", "/top/apple/file")
 does(1, "put", "-f", "/top/app/forced")
 
