@@ -164,10 +164,11 @@ fn execute_once(
     if cmd.op.is_mutation() {
         absence::end(tx, origin.session)?;
     }
-    // An evicted session is reinstated; one that has lost locks may be fenced.
+    // An evicted session is reinstated; one that has lost locks may be fenced.  A volume has only
+    // local locks, so its service alone fences it.
     if session.fenced {
         session::reinstate(tx, origin.session)?;
-        if lock::is_fenced(tx, origin.session, &cmd.op)? {
+        if origin.service().is_none() && lock::is_fenced(tx, origin.session, &cmd.op)? {
             return refuse(tx, origin, session);
         }
         session.fenced = lock::has_lost(tx, origin.session)?;

@@ -127,8 +127,8 @@ impl Mounts {
         self.fences.load(Ordering::SeqCst) > 0
     }
 
-    /// Whether all changes of this node are refused, here or by apply, because it has lost a lock
-    /// and has yet to finish the changes made under it.  May block.
+    /// Whether all changes of this node, except in volumes, are refused here or by apply, because it
+    /// has lost a lock and has yet to finish the changes made under it.  May block.
     pub fn refuses_changes(&self) -> bool {
         // Metadata that cannot be read raises an alarm.
         let is_displaced = |id| lock::is_displaced(&self.store.meta().read(), id).unwrap_or(false);

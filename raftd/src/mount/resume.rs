@@ -254,8 +254,9 @@ impl Client {
 
     /// Whether `op` must fail because it may have been made under a lock that is lost.  This covers
     /// only losses that the log has no record of; after a logged loss, apply refuses `op` itself.
+    /// Like apply, it exempts the volume of a service.
     pub(super) fn is_under_lost_lock(&self, op: &Op) -> bool {
-        if op.is_mutation() && self.mounts.is_fenced() {
+        if op.is_mutation() && self.conf.service.is_none() && self.mounts.is_fenced() {
             return true;
         }
         let Some(Fence::File(ino)) = op.edit().fence() else {

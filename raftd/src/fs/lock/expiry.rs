@@ -33,7 +33,8 @@
 //! | `DISPLACED` | a rival has tested the lock, or has requested it, even after it had ended | every change to any file |
 //!
 //! Programs lock one file to guard others, and the log does not tell which process has made a
-//! change.  The lock of a running program guards nothing, and leaves no record.
+//! change.  The lock of a running program guards nothing, and leaves no record.  The changes of a
+//! service's volume are exempt, because fs/service.rs fences them.
 
 use super::{InodeLocks, LOCAL_IDS, Lock, get, inodes, keys};
 use crate::fs::effects::Change;

@@ -136,8 +136,8 @@ impl<'a> Caller<'a> {
         self.classify(error, op)
     }
 
-    /// Like `classify`, for a change, which a node refuses if it has lost a lock to a rival, and a
-    /// volume after the end of its lease.
+    /// Like `classify`, for a change, which a node refuses if it has lost a lock to a rival.  A volume
+    /// refuses it only after the end of its lease.
     pub fn classify_change(&self, error: Error, op: &impl Debug) -> Error {
         let is_former = self
             .holding
@@ -148,6 +148,7 @@ impl<'a> Caller<'a> {
             return Error::NotExecuted;
         }
         let is_fenced = error == Error::Fs(FsError::Io)
+            && self.holding.is_none()
             && self
                 .workload
                 .has_lost_to_rival(self.client.host.index, self.since);
