@@ -366,21 +366,52 @@ fn held_volumes_do_not_overlap() {
 fn a_locked_directory_is_not_claimed() {
     let mut s = Scene::new();
     s.enroll(1, 0);
+    s.by(2, lock(s.dir)).unwrap();
+    assert_eq!(s.claim(1), Err(FsError::Busy));
+}
+
+fn lock(ino: InodeNo) -> Op {
     let request = LockRequest {
         owner: 1,
         pid: 2,
         range: LockRange::WHOLE,
         kind: LockKind::Exclusive,
     };
-    let lock = Op::UserLock {
-        ino: s.dir,
+    Op::UserLock {
+        ino,
         mount: 3,
         request,
         wait: false,
         uid: 0,
-    };
-    s.by(2, lock).unwrap();
-    assert_eq!(s.claim(1), Err(FsError::Busy));
+    }
+}
+
+#[test]
+fn a_lost_lock_fences_the_other_mounts_but_not_the_volume() {
+    let (mut s, fence) = Scene::held();
+    let file = s.t.make(create(ROOT, "lock"));
+    s.by(1, lock(file)).unwrap();
+    let session = s.sessions[&1].0;
+    s.t.op(Op::LapseLease { session }).unwrap();
+    s.by(2, lock(file)).unwrap();
+    assert_eq!(s.change(1, "volume"), Ok(()));
+    assert_eq!(s.by(1, create(s.dir, "other mount")), Err(FsError::Io));
+    s.expire(fence).unwrap();
+    assert_eq!(s.change(1, "late"), Err(FsError::Io));
+}
+
+#[test]
+fn a_holder_yields_when_its_directory_is_removed() {
+    for removal in [rmdir(ROOT, DB), rename(ROOT, "new", ROOT, DB)] {
+        let (mut s, _) = Scene::held();
+        s.t.make(mkdir(ROOT, "new"));
+        s.t.make(mkdir(s.dir, "inner"));
+        s.t.op(rmdir(s.dir, "inner")).unwrap();
+        assert!(!s.must_yield());
+        let changes = s.t.effects(removal).changes;
+        assert!(s.must_yield());
+        assert!(changes.contains(&Change::Services(s.table())));
+    }
 }
 
 #[test]

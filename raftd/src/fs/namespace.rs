@@ -311,6 +311,9 @@ impl Execution<'_, '_> {
         self.free_records(extra - inode.extra_records());
         inode.ctime = self.time;
         self.inode_changed(ino);
+        if inode.is_dir() {
+            self.forget_service_directory(ino)?;
+        }
         if inode.nlink == 0 {
             return self.orphan(ino, &inode);
         }

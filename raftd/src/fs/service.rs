@@ -213,6 +213,27 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
+    /// Takes the removed directory `dir` from any service that has it, so that its holder yields.
+    pub(super) fn forget_service_directory(&mut self, dir: InodeNo) -> MetaResult<()> {
+        // A prediction must not hide the committed records.
+        if self.options.is_speculative {
+            return Ok(());
+        }
+        let mut table = ServiceTable::load(self.tx)?;
+        let mut has_changed = false;
+        for (number, record) in &mut table.services {
+            if record.dir.take_if(|it| it.ino == dir).is_some() {
+                self.tx
+                    .save(&key(SERVICE, number.get().into()), record, "service")?;
+                has_changed = true;
+            }
+        }
+        if has_changed {
+            self.notify(Change::Services(table));
+        }
+        Ok(())
+    }
+
     /// Keeps all services off `node`, or allows them there again.
     pub(super) fn drain(&mut self, node: NodeId, is_drained: bool) -> MetaResult<()> {
         let mut table = ServiceTable::load(self.tx)?;

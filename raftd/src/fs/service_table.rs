@@ -62,7 +62,7 @@ pub struct ServiceRecord {
     /// It comes first, so that `is_held_by` need not decode the rest.
     pub holder: Option<Holder>,
     pub name: String,
-    /// The directory of its volume, since the first claim.  It may have been renamed or removed.
+    /// The directory of its volume, from a claim until its removal.  It may have been renamed.
     pub dir: Option<MountRoot>,
     /// It has been stopped since the last claim, so the next one prefers the configured path.
     pub follows_path: bool,
@@ -134,10 +134,12 @@ impl ServiceTable {
         found.map(|(number, record)| (*number, record))
     }
 
-    /// Whether the holder must stop the service, because of a stop, a move or a drain.
+    /// Whether the holder must stop the service, because of a stop, a move, a drain, or the removal
+    /// of its directory.
     pub fn must_yield(&self, record: &ServiceRecord) -> bool {
         let is_unwanted = |it: Holder| {
-            record.is_stopped || record.target.is_some() || self.drained.contains(&it.node)
+            let is_moving = record.target.is_some() || self.drained.contains(&it.node);
+            record.is_stopped || is_moving || record.dir.is_none()
         };
         record.holder.is_some_and(is_unwanted)
     }

@@ -30,6 +30,10 @@ pub(super) fn directory(v: &View<'_>, name: &str, subtree: &Path) -> OpResult<Mo
     let table = ServiceTable::load(v)?;
     let unknown = ServiceRecord::default();
     let record = table.find(name).map_or(&unknown, |(_, record)| record);
+    // Only a claim reserves a directory, so a held volume must not follow the path.
+    if record.holder.is_some() {
+        return Ok(service::existing(v, record.dir)?.ok_or(FsError::NotFound)?);
+    }
     service::directory(v, record, subtree.as_os_str().as_bytes())
 }
 
