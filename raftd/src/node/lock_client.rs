@@ -70,17 +70,20 @@ async fn check_mount(node: &Node, path: &Path) -> Result<(), FsError> {
     Ok(())
 }
 
-/// Fails with `NoPermission` if `path` belongs to a service, whose own locks are local to its volume.
-fn check_not_in_volume(node: &Node, path: &Path) -> Result<(), FsError> {
-    // One of the two is a directory.
-    let inodes = [Some(path), path.parent()].into_iter().flatten();
-    for ino in inodes.filter_map(|path| node.resolve(path).ok()) {
-        let owner = service::owner_of(&node.consensus.store.meta().read(), ino);
-        owner
-            .map_err(fs_error)?
-            .map_or(Ok(()), |_| Err(FsError::NoPermission))?;
+impl Node {
+    /// Fails with `NoPermission` if `path` belongs to a service, whose own locks are local to its
+    /// volume.  May block.
+    pub(super) fn check_not_in_volume(&self, path: &Path) -> Result<(), FsError> {
+        // One of the two is a directory.
+        let inodes = [Some(path), path.parent()].into_iter().flatten();
+        for ino in inodes.filter_map(|path| self.resolve(path).ok()) {
+            let owner = service::owner_of(&self.consensus.store.meta().read(), ino);
+            owner
+                .map_err(fs_error)?
+                .map_or(Ok(()), |_| Err(FsError::NoPermission))?;
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 struct LockClient<'a> {
@@ -159,7 +162,7 @@ impl LockClient<'_> {
                 // The directory may have been renamed during the wait.
                 check_mount(self.node, path).await?;
                 // Only now is it certain whether a claim of the service has come first.
-                check_not_in_volume(self.node, path)?;
+                self.node.check_not_in_volume(path)?;
                 mounts.wait_until_writes_visible(fence).await;
                 Ok(CtlRep::Locked(LockRep::Granted { fence, ino }))
             }

@@ -22,7 +22,7 @@ use crate::node::Node;
 use crate::session::commands;
 use crate::session::locks::Requester;
 use common::ctl::hook::HookState;
-use common::fs::InodeNo;
+use common::fs::{FsError, InodeNo};
 use common::hook::RaftdToHook;
 use common::log_warnx;
 use common::timing::lock_grace;
@@ -49,15 +49,18 @@ pub struct HookLock<'a> {
 }
 
 impl<'a> HookLock<'a> {
-    /// Waits until the file at `path` exists and this node holds its lock.
+    /// Waits until the file at `path` exists outside all services, and this node holds its lock.
     pub async fn acquire(node: &'a Arc<Node>, hook: &Hook, path: &'a Path) -> HookLock<'a> {
         // Until then the local state may lack the file.
         let _ = node.mounts.recovered.clone().wait_for(|is| *is).await;
         let _ = node.mounts.await_roots(&node.conf().mounts).await;
         loop {
-            if let Some(ino) = resolve(node, path).await {
+            let found = resolve(node, path).await;
+            if found != Err(FsError::NotFound) {
                 hook.set_state(HookState::Standby);
-                if let Some(lock) = HookLock::request(node, hook.pid, path, ino).await {
+                if let Ok(ino) = found
+                    && let Some(lock) = HookLock::request(node, hook.pid, path, ino).await
+                {
                     return lock;
                 }
             } else if hook.set_state(HookState::NoLockFile) != HookState::NoLockFile {
@@ -107,9 +110,9 @@ impl<'a> HookLock<'a> {
         self.is_named().await && self.has_lease()
     }
 
-    /// Whether the path of the lock still leads to the locked inode.
+    /// Whether the path of the lock still leads to the locked inode, and no service has claimed that.
     async fn is_named(&self) -> bool {
-        resolve(self.node, self.path).await == Some(self.ino)
+        resolve(self.node, self.path).await == Ok(self.ino)
     }
 
     fn has_lease(&self) -> bool {
@@ -149,13 +152,16 @@ impl<'a> HookLock<'a> {
     }
 }
 
-/// Resolves `path` on another thread, because that can block on the metadata.
-async fn resolve(node: &Arc<Node>, path: &Path) -> Option<InodeNo> {
+/// Resolves `path` on another thread, because that can block on the metadata.  Fails with
+/// `NotFound` if it leads to no file, and otherwise if the file must not be locked.
+async fn resolve(node: &Arc<Node>, path: &Path) -> Result<InodeNo, FsError> {
     let node = node.clone();
     let path = path.to_owned();
-    spawn_blocking(move || node.resolve(&path).ok())
-        .await
-        .ok()?
+    let found = spawn_blocking(move || {
+        let ino = node.resolve(&path).or(Err(FsError::NotFound))?;
+        node.check_not_in_volume(&path).map(|()| ino)
+    });
+    found.await.or(Err(FsError::NotFound))?
 }
 
 impl Drop for HookLock<'_> {

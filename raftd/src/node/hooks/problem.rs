@@ -21,6 +21,7 @@ use crate::node::Node;
 use common::ctl::health::CtlProblem;
 use common::ctl::health::Severity::{Notice, Warning};
 use common::ctl::hook::{CtlHook, HookState};
+use common::fs::FsError;
 use common::lock::LockRange;
 use std::path::{Path, PathBuf};
 
@@ -119,14 +120,22 @@ fn is_foreign(held: &Lock) -> bool {
     held.range.overlaps(&LockRange::WHOLE_AND_FLOCK) && !may_be_hook
 }
 
-/// The problem if `hook` waits for its lock file, and a process that is not a hook holds that.
+/// The problem if `hook` waits for its lock file, and that belongs to a service, or a process that
+/// is not a hook holds it.
 fn lock_problem(node: &Node, hook: &Hook) -> Option<CtlProblem> {
     let path = hook.rule.lock.as_deref()?;
     // Without a quorum, the local copy of the locks may be outdated.
     if hook.show().state != HookState::Standby || !*node.mounts.quorum.borrow() {
         return None;
     }
+    let name = &hook.rule.name;
     let ino = node.resolve(path).ok()?;
+    if node.check_not_in_volume(path) == Err(FsError::NoPermission) {
+        let path = path.display();
+        let text = format!("hook {name}: its lock {path} belongs to the directory of a service");
+        let remedy = "give the hook a lock file outside that directory";
+        return Some(CtlProblem::new(Warning, KIND, text, remedy));
+    }
     let view = node.consensus.store.meta().read();
     let held = lock::get(&view, ino)
         .ok()?
@@ -134,7 +143,6 @@ fn lock_problem(node: &Node, hook: &Hook) -> Option<CtlProblem> {
         .into_iter()
         .find(is_foreign)?;
     let holder = session::session(&view, held.owner.session).ok()??.node;
-    let name = &hook.rule.name;
     let path = path.display();
     let pid = held.pid;
     let text = format!(
