@@ -16,18 +16,21 @@
 //! status of the service process, and takes one step to make them agree.  So a new raftd goes on
 //! where the last one has stopped.
 
-use super::directory::obstacle;
+use super::directory::{Obstacle, obstacle};
 use super::lease::now;
 use super::process::Process;
 use crate::env::clock::{Instant, sleep, tick};
 use crate::env::task::spawn_blocking;
-use crate::fs::op::Op;
+use crate::fs::op::{LockRequest, Op};
 use crate::fs::service::{Holder, Offer, ServiceOp, ServiceRecord, ServiceTable};
 use crate::node::Node;
 use common::conf::{Mount, MountId};
+use common::fs::InodeNo;
+use common::lock::{LockKind, LockRange};
 use common::service::{Grant, Phase, RaftdToService, ServiceRule, ServiceStatus};
 use common::timing::PROBE_INTERVAL;
 use common::{log_debug, log_info};
+use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -251,7 +254,7 @@ impl Candidate<'_> {
         }
     }
 
-    /// Whether the service's directory has no obstacle.
+    /// Whether the service's directory has no obstacle.  Lapsed locks are removed for the next round.
     async fn is_clear(&self, subtree: Vec<u8>) -> bool {
         let node = self.node.clone();
         let name = self.rule.name.clone();
@@ -260,7 +263,29 @@ impl Candidate<'_> {
             let (_, record) = table.find(&name)?;
             obstacle(node.consensus.store.meta(), &table, record, &subtree).ok()
         });
-        matches!(found.await, Ok(Some(None)))
+        let found = found.await;
+        if let Ok(Some(Some(Obstacle::Lapsed(inodes)))) = &found {
+            self.contest(inodes).await;
+        }
+        matches!(found, Ok(Some(None)))
+    }
+
+    /// Acts as a rival for all locks on `inodes`.  That takes them from the nodes whose lease has run
+    /// out, and fences those nodes.
+    async fn contest(&self, inodes: &BTreeSet<InodeNo>) {
+        let request = LockRequest {
+            owner: 0,
+            pid: 0,
+            range: LockRange::ALL,
+            kind: LockKind::Exclusive,
+        };
+        for &ino in inodes {
+            let op = Op::ContestLocks { ino, request };
+            if let Err(e) = self.node.consensus.commit(op, COMMIT_TIMEOUT).await {
+                log_debug!("service {}: {e}", self.rule.name);
+                return;
+            }
+        }
     }
 
     async fn claim(&mut self) {

@@ -272,7 +272,7 @@ fn waiting_problem(
                 shell_word(&path)
             ),
         ),
-        Some((Obstacle::Locked, path)) => nowhere(
+        Some((Obstacle::Locked | Obstacle::Lapsed(_), path)) => nowhere(
             &format!("a program has a lock in {path}"),
             "end the program that holds the lock: see dfsctl show locks",
         ),
