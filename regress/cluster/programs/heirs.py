@@ -50,6 +50,27 @@ os.setsid()
 os.setuid(HEIR)
 os.execv("/bin/sh", ["sh", sys.argv[2], sys.argv[1]])"""
 
+# Its parent has mapped the file, and is older than the descriptor by a clock tick.
+MAPPER = """import fcntl, mmap, os, sys
+os.setuid(int(sys.argv[2]))
+data = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT)
+os.write(data, b"empty")
+mapping = mmap.mmap(data, 0)
+tick = os.times().elapsed
+while os.times().elapsed < tick + 0.02:
+    pass
+fcntl.flock(os.open(f"{sys.argv[1]}.lock", os.O_RDWR), fcntl.LOCK_EX)
+if os.fork():
+    os._exit(0)
+print("ready", flush=True)
+for line in sys.stdin.buffer:
+    mapping[:] = line.strip()
+    try:
+        mapping.flush()
+        print("ok", flush=True)
+    except OSError:
+        print("refused", flush=True)"""
+
 
 def daemon(lock, opener):
     program = DAEMON.replace("LOCK", lock).replace("OPENER", str(opener)).replace("HEIR", str(USER))
@@ -68,6 +89,8 @@ TRACEABLE = {
 }
 # It has exited.  Each script has the user who starts it.
 ORPHANED = {
+    # It comes first, so that the fences of the others do not cover its parent.
+    "mapper": (f'exec {sys.executable} -IS -c {shlex.quote(MAPPER)} "$0" {USER}', 0),
     "daemon": (daemon(FLOCK, USER), 0),
     "ofd": (daemon(OFD, USER), 0),
     "background": (f'exec 9>>"$0.lock" 8<&0; flock 9; {WORK} <&8 &', USER),

@@ -19,7 +19,7 @@
 //!
 //! | Process | Is fenced |
 //! | --- | --- |
-//! | a *holder*: it has requested the lock, or opened the descriptor | always |
+//! | a *holder*: it has requested the lock, or opened the descriptor | always; its mappings also after its exit |
 //! | any other that is older than the descriptor | never |
 //! | a newer descendant of a holder | always |
 //! | any other newer process of the lock's user, or of any user if that is root | if no holder is traceable |
@@ -185,7 +185,13 @@ impl Fences {
                 let opened = group
                     .first_key_value()
                     .map_or(0, |((opened, _), _)| *opened);
-                holders.iter().any(|it| it.has_thread(pid, started))
+                // A holder may have exited, and left its mappings to a child.  A later process with
+                // its ID is newer than the descriptor.
+                let was_holder =
+                    |it: &Holder| it.pid == pid && started.is_some_and(|at| at <= opened);
+                holders
+                    .iter()
+                    .any(|it| was_holder(it) || it.has_thread(pid, started))
                     || started.is_none_or(|at| at >= opened) && is_heir(holders, *uid)
             }
         });
@@ -312,6 +318,33 @@ mod tests {
             Vec::from_iter(report.iter().map(|it| it.user)),
             [Some(USER)]
         );
+    }
+
+    #[test]
+    fn a_holder_that_has_exited_is_still_covered() {
+        let mut child = std::process::Command::new("true").spawn().unwrap();
+        let pid = child.id();
+        let fence = SavedFence {
+            ino: InodeNo(1),
+            fh: Fh(1),
+            owner: 1,
+            target: FenceTarget::Process(Holder::find(pid, None)),
+        };
+        child.wait().unwrap();
+        let origin = Origin {
+            opened: OPENED,
+            ..Origin::default()
+        };
+        let mut fences = Fences::default();
+        fences.add(fence, origin, USER);
+        for (started, want) in [(OPENED - 1, true), (OPENED, true), (OPENED + 1, false)] {
+            let suspect = Suspect {
+                pid,
+                started: Some(started),
+                uid: Some(0),
+            };
+            assert_eq!(fences.covers(suspect, None), want, "{started}");
+        }
     }
 
     #[test]

@@ -239,7 +239,8 @@ impl Ops {
         let mapper = can_map.then(|| holder::process_of(caller.pid, processes));
         let origin = Origin {
             thread: mapper.unwrap_or(caller.pid),
-            started: mapper.and_then(|pid| processes?.start_time(pid)),
+            started: mapper
+                .and_then(|pid| processes.filter(|_| self.shares_locks())?.start_time(pid)),
             opened: holder::start_time_at(boottime()),
             first_lock: None,
         };
