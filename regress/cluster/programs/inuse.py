@@ -162,6 +162,15 @@ with locked("/top/app/data/rows"):
     does(1, "put", "/top/app/data/new")
 reset()
 
+# Nor does the lock of a hook, which its node keeps between the runs.
+configure(2, "hook once {", 'on change "/top/apple"', 'lock "/top/app"', 'run "true"', "}")
+does(2, "reload")
+eventually(lambda: json.loads(does(1, "-j", "show", "locks"))["locks"], "no lock")
+does(1, "import", "/top/app/new", data=archive)
+reset()
+configure(2, without=["hook"])
+does(2, "reload")
+
 # A lock that is taken while a command reads its input counts too.  The write returns only when
 # dfsctl has read most of it, which is after the first check.
 put(f"{A}/top/app/data/large", os.urandom(len(LARGE)))
