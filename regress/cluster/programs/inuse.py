@@ -163,7 +163,7 @@ with locked("/top/app/data/rows"):
 reset()
 
 # Nor does the lock of a hook, which its node keeps between the runs.
-configure(2, "hook once {", 'on change "/top/apple"', 'lock "/top/app"', 'run "true"', "}")
+configure(2, "hook once {", 'on change "/top/apple"', 'lock "/top/app"', 'run "true"', "user root", "}")
 does(2, "reload")
 eventually(lambda: json.loads(does(1, "-j", "show", "locks"))["locks"], "no lock")
 does(1, "import", "/top/app/new", data=archive)
