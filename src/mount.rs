@@ -108,11 +108,21 @@ pub fn check(point: &Path) -> Result<Mounted, String> {
     Ok(found)
 }
 
+/// Like `check`, but accepts another file system on the mount point of a service.  dfs-guide(7) puts
+/// one there for a package upgrade, and that must not keep the node from starting.
+pub fn check_at_start(m: &Mount) -> Result<(), String> {
+    if m.service.is_some() && top_mount(&m.point).is_ok_and(|top| top == Mounted::Other) {
+        return Ok(());
+    }
+    check(&m.point).map(drop)
+}
+
 /// Makes the mount point of a service immutable, so that the service cannot start on the local disk.
 pub fn reserve(point: &Path) {
-    // The first mount reports any problem.
-    if check(point) == Ok(Mounted::Nothing) {
-        covered::protect(point);
+    match check(point) {
+        Ok(Mounted::Nothing) => _ = covered::protect(point),
+        Ok(_) => {}
+        Err(e) => log_warnx!("mount {}: {e}", point.display()),
     }
 }
 

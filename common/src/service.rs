@@ -178,6 +178,9 @@ pub enum ServiceToParent {
     /// The end of the lease, on the boot clock.  The parent then aborts the volume by itself, in case
     /// this process is frozen, or waits in the kernel for that very volume.
     Lease(Duration),
+    /// Whether the service is starting or stopping under a grant.  dfsctl restart waits for the end
+    /// of that, because the next process could not take over a command.
+    Busy(bool),
 }
 
 /// After `ServiceStatus::is_leaving`, raftd closes the channel once the cluster knows of that.
@@ -220,6 +223,7 @@ message!(ServiceToParent, 27, {
     ServiceToParent::Abort => "IMSG_SERVICE_ABORT",
     ServiceToParent::Suspended(..) => "IMSG_SERVICE_SUSPENDED",
     ServiceToParent::Lease(..) => "IMSG_SERVICE_LEASE",
+    ServiceToParent::Busy(..) => "IMSG_SERVICE_BUSY",
 });
 
 message!(RaftdToService, 28, {

@@ -213,7 +213,7 @@ impl Parent {
             .filter(is_needed)
             .filter(|_| inherited.is_none())
         {
-            let checked = mount::create(&m.point).and_then(|()| mount::check(&m.point));
+            let checked = mount::create(&m.point).and_then(|()| mount::check_at_start(m));
             checked.map_err(|e| format!("mount {}: {e}", m.point.display()))?;
         }
         let sources = discover::start(&conf).map_err(|e| format!("discover: {}", reason(&e)))?;
@@ -399,7 +399,6 @@ impl Parent {
         // A lost volume must not be mounted again.
         self.update_services();
         self.mount_timers(now);
-        self.restart_check_timer(now);
         self.advance_restart();
         if let Stop::Services(since) = self.stop
             && (!self.awaits_services() || since + service::EXIT_LIMIT <= now)
@@ -425,6 +424,8 @@ impl Parent {
         }
         self.update_hooks();
         self.update_services();
+        // This comes after the last messages of the services have been read.
+        self.advance_restart_check(now);
     }
 
     /// Collects all children that have exited.  Each handler ignores a pid that is not its own.

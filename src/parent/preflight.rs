@@ -19,8 +19,8 @@ use super::inherit::InUse;
 use super::raftd::config_messages;
 use super::{Options, read_secret};
 use crate::child::{START_LIMIT, exec_error};
-use crate::libexec;
 use crate::setup::{self, EMPTY};
+use crate::{libexec, mount};
 use common::conf::Conf;
 use common::imsg::{IMSG_VERSION, Imsgbuf};
 use common::log::reason;
@@ -63,6 +63,10 @@ fn check(options: &Options, conf: &Conf, in_use: &InUse) -> Result<(), String> {
     setup::prepare_empty_dir().map_err(|e| format!("{EMPTY}: {e}"))?;
     check_listen(conf.listen, in_use.listen)?;
     read_secret(options, conf)?;
+    // Otherwise the error would show only when the service moves here.
+    for (_, m) in conf.volumes() {
+        mount::check_at_start(m).map_err(|e| format!("mount {}: {e}", m.point.display()))?;
+    }
     for program in ["raftd", "fused"] {
         let release = proc::version_line(program);
         check_version(&libexec::path(program, options.debug), &release)?;

@@ -19,7 +19,7 @@ use super::inherit::MountOptions;
 use super::preflight::{NEW_SOCKET, check_fused};
 use super::slot::{AfterStop, Slot};
 use super::{Exec, Parent, Stop};
-use crate::{config, mount, setup};
+use crate::{config, setup};
 use common::conf::{Conf, Mount, MountId, Peer};
 use common::ctl::CtlResult;
 use common::fs::NodeId;
@@ -92,11 +92,7 @@ impl Parent {
         if let Some(cause) = obstacle(&self.conf, new) {
             return Err(cause);
         }
-        self.check_running_services(new)?;
-        // Otherwise the error would show only when the service moves here.
-        for (_, m) in new.volumes() {
-            mount::check(&m.point).map_err(|e| format!("mount {}: {e}", m.point.display()))?;
-        }
+        self.check_services(new)?;
         // Like a restart, a reload gives up no fused if the next one could not start.
         let loses_fused = |was: &Mount| {
             let is_running = self.mounts.get(&was.id).and_then(Slot::fused).is_some();

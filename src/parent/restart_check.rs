@@ -14,6 +14,7 @@
 
 //! The running dfsd's side of the check before dfsctl restart: runs the installed `dfsd -n`, which
 //! answers as in preflight.rs.  The event loop goes on meanwhile, because that program may hang.
+//! A restart that has passed then waits until no service is starting or stopping.
 
 use super::inherit::InUse;
 use super::preflight::{INHERITS_CHILDREN, PASSED};
@@ -28,7 +29,6 @@ use common::sys::mount::blocks_lookups;
 use common::sys::signal::Signal;
 use std::fs::File;
 use std::io::Read;
-use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -39,37 +39,37 @@ const CHECK_LIMIT: Duration = Duration::from_secs(20);
 /// The bytes of each output that are buffered and read.
 const OUTPUT_MAX: usize = 65536;
 
-/// A `dfsd -n` that has not been reaped.
+/// A `dfsd -n` whose client has not been answered.
 pub struct RestartCheck {
     client: u32,
     program: &'static Path,
     pid: Pid,
-    stdout: OwnedFd,
-    stderr: OwnedFd,
+    stdout: File,
+    stderr: File,
+    /// Set if it has passed, and the restart waits for a service.
+    passed: Option<Exec>,
     pub until: Instant,
 }
 
 /// Returns the lines of output that the check has left in `socket`, without blocking.
-fn lines(socket: OwnedFd) -> impl Iterator<Item = String> {
+fn lines(socket: &File) -> impl Iterator<Item = String> {
     let mut bytes = Vec::new();
     // This ends with EAGAIN if a descendant still has the socket open.
-    let _ = File::from(socket)
-        .take(OUTPUT_MAX as u64)
-        .read_to_end(&mut bytes);
+    let _ = socket.take(OUTPUT_MAX as u64).read_to_end(&mut bytes);
     Vec::from_iter(String::from_utf8_lossy(&bytes).lines().map(String::from)).into_iter()
 }
 
 impl RestartCheck {
     /// Interprets the output of `dfsd -n` after its exit.  Returns at which point of the restart to
     /// execute the installed dfsd, or the reason to refuse the restart.
-    fn result(self, exit: Exit) -> Result<Exec, String> {
+    fn result(&self, exit: Exit) -> Result<Exec, String> {
         let program = self.program.display();
         if exit != Exit::Exited(0) {
-            return Err(lines(self.stderr)
+            return Err(lines(&self.stderr)
                 .next()
                 .unwrap_or_else(|| format!("{program} -n: {exit}")));
         }
-        let mut lines = lines(self.stdout);
+        let mut lines = lines(&self.stdout);
         match lines.next() {
             Some(line) if line == PASSED => {
                 let inherits_children = lines.any(|line| line == INHERITS_CHILDREN);
@@ -97,7 +97,7 @@ impl Parent {
             .then(|| config::load(&self.options.file, &self.options.macros));
         let kept = new
             .and_then(Result::ok)
-            .map_or(Ok(()), |new| self.check_running_services(&new));
+            .map_or(Ok(()), |new| self.check_services(&new));
         match kept.and_then(|()| self.spawn_check(client)) {
             Ok(check) => self.restart_check = Some(check),
             Err(cause) => self.refuse_restart(client, &cause),
@@ -127,36 +127,58 @@ impl Parent {
             client,
             program,
             pid: Pid::from_raw(child.id() as i32),
-            stdout,
-            stderr,
+            stdout: stdout.into(),
+            stderr: stderr.into(),
+            passed: None,
             until: Instant::now() + CHECK_LIMIT,
         })
     }
 
     /// Handles the exit of `pid` if it is the check.
     pub fn restart_check_exited(&mut self, pid: Pid, exit: Exit) {
-        if let Some(check) = self.restart_check.take_if(|check| check.pid == pid) {
-            let client = check.client;
+        let is_its = |check: &mut RestartCheck| check.pid == pid && check.passed.is_none();
+        if let Some(mut check) = self.restart_check.take_if(is_its) {
             match check.result(exit) {
-                Ok(exec) => self.begin_restart(client, exec),
-                Err(cause) => self.refuse_restart(client, &cause),
+                Ok(exec) => {
+                    check.passed = Some(exec);
+                    self.restart_check = Some(check);
+                    self.advance_restart_check(Instant::now());
+                }
+                Err(cause) => self.refuse_restart(check.client, &cause),
             }
         }
     }
 
-    /// Kills a check that has run for `CHECK_LIMIT`, and refuses the restart.
-    pub fn restart_check_timer(&mut self, now: Instant) {
-        if let Some(check) = self.restart_check.as_ref().filter(|c| c.until <= now) {
-            let program = check.program.display();
-            let seconds = CHECK_LIMIT.as_secs();
-            self.cancel_restart_check(&format!("{program} -n: no result in {seconds} s"));
-        }
+    /// Begins a restart whose check has passed, once no service is busy.  After `CHECK_LIMIT`, it
+    /// refuses the restart.
+    pub fn advance_restart_check(&mut self, now: Instant) {
+        let Some(check) = &self.restart_check else {
+            return;
+        };
+        let cause = match (check.passed, self.busy_service()) {
+            (Some(exec), None) => {
+                let client = check.client;
+                self.restart_check = None;
+                return self.begin_restart(client, exec);
+            }
+            _ if now < check.until => return,
+            (Some(_), Some(name)) => {
+                format!("service {name} is starting or stopping here: try again after that")
+            }
+            (None, _) => {
+                let program = check.program.display();
+                format!("{program} -n: no result in {} s", CHECK_LIMIT.as_secs())
+            }
+        };
+        self.cancel_restart_check(&cause);
     }
 
     /// Kills a running check with its children, and refuses the restart.
     pub fn cancel_restart_check(&mut self, cause: &str) {
         if let Some(check) = self.restart_check.take() {
-            let _ = proc::kill(Pid::from_raw(-check.pid.as_raw()), Signal::SIGKILL);
+            if check.passed.is_none() {
+                let _ = proc::kill(Pid::from_raw(-check.pid.as_raw()), Signal::SIGKILL);
+            }
             self.refuse_restart(check.client, cause);
         }
     }

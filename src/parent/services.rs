@@ -24,7 +24,7 @@ use super::{Exec, Parent, Stop};
 use crate::child::Child;
 use crate::mount;
 use crate::service::{EXIT_LIMIT, FLAG};
-use common::conf::{Conf, MountId};
+use common::conf::{Conf, Mount, MountId};
 use common::log::reason;
 use common::log_warnx;
 use common::msg::ParentToRaftd;
@@ -64,6 +64,8 @@ pub struct ServiceSlot {
     /// The end of the lease, on the boot clock.
     until: Duration,
     volume: Volume,
+    /// The process is starting or stopping the service.
+    is_busy: bool,
     /// The present raftd has a channel to the process.
     is_connected: bool,
     /// A reload has removed the service, or changed what a process cannot follow.  The slot goes away
@@ -93,6 +95,7 @@ impl ServiceSlot {
             guard: inherited.and_then(|it| it.guard),
             until,
             volume,
+            is_busy: false,
             is_connected: false,
             is_retired: false,
         }
@@ -180,9 +183,10 @@ impl Parent {
         }
     }
 
-    /// Fails if `new` removes a service that runs here, or changes what it needs a new mount or
-    /// process for.  Only the old configuration can stop it.
-    pub fn check_running_services(&self, new: &Conf) -> Result<(), String> {
+    /// Fails if a new volume in `new` cannot be mounted, which would otherwise show only when its
+    /// service moves here.  Also fails if `new` removes a service that runs here, or changes what it
+    /// needs a new mount or process for: only the old configuration can stop it.
+    pub fn check_services(&self, new: &Conf) -> Result<(), String> {
         for slot in self
             .services
             .iter()
@@ -199,7 +203,17 @@ impl Parent {
                 ));
             }
         }
+        let is_new = |m: &&Mount| self.conf.volumes().all(|(_, old)| old.point != m.point);
+        for m in new.volumes().map(|(_, m)| m).filter(is_new) {
+            mount::check(&m.point).map_err(|e| format!("mount {}: {e}", m.point.display()))?;
+        }
         Ok(())
+    }
+
+    /// The name of a service that is starting or stopping here.
+    pub fn busy_service(&self) -> Option<&str> {
+        let slot = self.services.iter().find(|it| it.is_busy)?;
+        Some(&slot.service.name)
     }
 
     /// What the process of the service with this volume has left for the next one.
@@ -304,6 +318,7 @@ impl Parent {
                     slot.kill_at = None;
                 }
                 ServiceToParent::Lease(until) => slot.until = until,
+                ServiceToParent::Busy(is_busy) => slot.is_busy = is_busy,
                 // Its mount may be that of another slot by now.
                 _ if slot.is_retired => slot.send(ParentToService::Detached),
                 ServiceToParent::Attach => slot.volume = Volume::Wanted,
@@ -353,7 +368,9 @@ impl Parent {
             slot.volume,
             Volume::Unwanted | Volume::Wanted | Volume::Detaching
         );
-        if is_unwanted && !is_detached(self) && !is(self, Slot::is_stopping) {
+        // The unmount of a volume that has a fused looks up its path.
+        let may_stop = self.has_servers() || !is(self, |it| it.fused().is_some());
+        if is_unwanted && may_stop && !is_detached(self) && !is(self, Slot::is_stopping) {
             self.mount_stop(id, AfterStop::StayDetached);
         }
         if slot.volume == Volume::Detaching && is_detached(self) {
@@ -419,6 +436,7 @@ impl Parent {
         let mut slot = self.services.remove(at);
         self.dispatch_service(&mut slot);
         slot.kill_at = None;
+        slot.is_busy = false;
         let was_suspended = slot.guard.take().is_some();
         if let Some(Err(e)) = slot.process.take().map(|mut it| it.await_exec()) {
             log_warnx!("service {}: {e}", slot.service.name);

@@ -14,10 +14,12 @@
 
 //! The addresses of a service on this node.
 
+use super::expiry::{Added, Expiry};
 use common::service::Address;
 use common::sys::address;
-use common::{log_warn, log_warnx};
+use common::{fatal, log_warn, log_warnx};
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// An address outlasts the lease by one to three seconds, where the kernel has lifetimes.  That
@@ -30,11 +32,14 @@ pub struct Addresses {
     /// The prefix of log messages.
     name: String,
     configured: Vec<Address>,
-    /// Those that this node has, each with its interface.
-    added: Vec<(Address, String)>,
+    /// Those that this node may have.
+    added: Vec<Added>,
+    /// A removal has failed, and none has succeeded since.
+    are_stuck: bool,
     /// When the kernel removes them, on the boot clock.
     expire_at: Duration,
     announcements: u32,
+    expiry: Arc<Expiry>,
 }
 
 impl Addresses {
@@ -43,27 +48,55 @@ impl Addresses {
             name: name.into(),
             configured: configured.into(),
             added: Vec::new(),
+            are_stuck: false,
             expire_at: Duration::ZERO,
             announcements: 0,
+            expiry: Expiry::start().unwrap_or_else(|e| fatal!(e, "{name}: thread")),
         }
     }
 
-    /// Adds the addresses, for a lease that lasts from `now` to `until`.  With `is_inherited`, this
-    /// node may have them already.  Logs a failure, and returns whether all were added.
-    pub fn add(&mut self, now: Duration, until: Duration, is_inherited: bool) -> bool {
-        let lifetime = self.begin_lifetime(now, until);
-        for wanted in self.configured.clone() {
-            match add_one(&wanted, lifetime, is_inherited) {
-                Ok(interface) => self.added.push((wanted, interface)),
-                Err(e) => {
-                    log_warn!(e, "{}: address {wanted}", self.name);
-                    return false;
+    /// Takes over the addresses that an earlier process has added.  Their lease ends at `until`.
+    pub fn inherit(&mut self, until: Duration) {
+        for it in &self.configured {
+            match address::owner(it.ip) {
+                Ok(Some(interface)) if address::may_remove(it.ip) => {
+                    self.added.push((it.clone(), interface));
                 }
+                Ok(_) => self.forget(it),
+                Err(e) => log_warn!(e, "{}: address {it}", self.name),
+            }
+        }
+        self.expiry.set(&self.added, until);
+    }
+
+    /// Adds the addresses, for a lease that lasts from `now` to `until`.  Logs a failure, and returns
+    /// whether all were added.
+    pub fn add(&mut self, now: Duration, until: Duration) -> bool {
+        let lifetime = self.begin_lifetime(now, until);
+        self.expiry.set(&self.added, until);
+        for wanted in self.configured.clone() {
+            if let Err(e) = self.add_one(&wanted, lifetime, until) {
+                log_warn!(e, "{}: address {wanted}", self.name);
+                return false;
             }
         }
         self.announcements = ANNOUNCEMENTS;
         self.announce();
         true
+    }
+
+    fn add_one(&mut self, wanted: &Address, lifetime: Duration, until: Duration) -> io::Result<()> {
+        let Address { ip, prefix, .. } = *wanted;
+        if let Some((_, interface)) = self.added.iter().find(|(it, _)| it == wanted) {
+            let extend = || address::extend(interface, ip, prefix, lifetime);
+            return self.expiry.while_leased(extend);
+        }
+        let interface = choose_interface(wanted)?;
+        address::mark(ip, true)?;
+        self.added.push((wanted.clone(), interface.clone()));
+        self.expiry.set(&self.added, until);
+        let add = || address::add(&interface, ip, prefix, lifetime);
+        self.expiry.while_leased(add)
     }
 
     /// Whether the service can bind to all its addresses.
@@ -73,13 +106,23 @@ impl Addresses {
 
     /// Follows a renewal of the lease: gives the addresses a new lifetime, if theirs does not fit.
     pub fn renew(&mut self, now: Duration, until: Duration) {
+        if self.added.is_empty() || self.are_stuck {
+            return;
+        }
+        self.expiry.set(&self.added, until);
         let fitting = until + LIFETIME_SLACK..=until + 3 * LIFETIME_SLACK;
-        if self.added.is_empty() || fitting.contains(&self.expire_at) {
+        if fitting.contains(&self.expire_at) {
             return;
         }
         let lifetime = self.begin_lifetime(now, until);
+        // OpenBSD announces an IPv4 address only when it is added.
+        let extend = match self.announcements {
+            0 => address::extend,
+            _ => address::add,
+        };
         for (it, interface) in &self.added {
-            if let Err(e) = address::extend(interface, it.ip, it.prefix, lifetime) {
+            let extend = || extend(interface, it.ip, it.prefix, lifetime);
+            if let Err(e) = self.expiry.while_leased(extend) {
                 log_warn!(e, "{}: address {it}", self.name);
             }
         }
@@ -106,41 +149,48 @@ impl Addresses {
         }
     }
 
-    /// Removes each configured address that this node has, even if an earlier process has added it.
-    pub fn remove(&mut self) {
-        self.added.clear();
-        for it in &self.configured {
-            let remove = |interface: String| address::remove(&interface, it.ip);
-            let removed = address::owner(it.ip).and_then(|owner| owner.map_or(Ok(()), remove));
-            match removed.and_then(|()| address::owner(it.ip)) {
-                Ok(None) => {}
-                Ok(Some(interface)) => {
-                    log_warnx!(
-                        "{}: address {it}: another program has put it on {interface}",
-                        self.name
-                    );
+    /// Removes the addresses that dfsd has added, and returns whether all are gone.
+    pub fn remove(&mut self) -> bool {
+        // All come first, because the log and `forget` can block.
+        let remove = |added: Added| (address::remove(&added.1, added.0.ip), added);
+        let results = Vec::from_iter(self.added.drain(..).map(remove));
+        for (result, (it, interface)) in results {
+            match result {
+                Ok(()) => self.forget(&it),
+                Err(e) => {
+                    if !self.are_stuck {
+                        log_warn!(e, "{}: address {it}: not removed, retrying", self.name);
+                    }
+                    self.added.push((it, interface));
                 }
-                Err(e) => log_warn!(e, "{}: address {it}", self.name),
             }
+        }
+        self.expiry.set(&self.added, Duration::ZERO);
+        self.are_stuck = !self.added.is_empty();
+        !self.are_stuck
+    }
+
+    /// Records that dfsd has not added this address, and warns if the node has it nevertheless.
+    fn forget(&self, it: &Address) {
+        let name = &self.name;
+        match address::mark(it.ip, false).and_then(|()| address::owner(it.ip)) {
+            Ok(None) => {}
+            Ok(Some(interface)) => {
+                log_warnx!("{name}: address {it}: another program has put it on {interface}");
+            }
+            Err(e) => log_warn!(e, "{name}: address {it}"),
         }
     }
 }
 
-/// Adds one address, and returns its interface.
-fn add_one(wanted: &Address, lifetime: Duration, is_inherited: bool) -> io::Result<String> {
-    let Address { ip, prefix, .. } = *wanted;
-    match (address::owner(ip)?, &wanted.interface) {
-        (Some(interface), _) if is_inherited => {
-            address::extend(&interface, ip, prefix, lifetime).map(|()| interface)
-        }
+/// The interface for an address that this node must not have yet.
+fn choose_interface(wanted: &Address) -> io::Result<String> {
+    match (address::owner(wanted.ip)?, &wanted.interface) {
         (Some(interface), _) => Err(io::Error::other(format!("already in use on {interface}"))),
-        (None, Some(interface)) => {
-            address::add(interface, ip, prefix, lifetime).map(|()| interface.clone())
-        }
+        (None, Some(interface)) => Ok(interface.clone()),
         (None, None) => {
             let unknown = "no route leads to it, and dfsd.conf names no interface";
-            let interface = address::interface_for(ip)?.ok_or_else(|| io::Error::other(unknown))?;
-            address::add(&interface, ip, prefix, lifetime).map(|()| interface)
+            address::interface_for(wanted.ip)?.ok_or_else(|| io::Error::other(unknown))
         }
     }
 }

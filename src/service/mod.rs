@@ -15,7 +15,7 @@
 //! The service process: starts, checks and stops one service on this node, as root.
 //!
 //! ```text
-//!   grant:            mount the volume, add the addresses, start, check until it is good, check ...
+//!   grant:            stop, mount the volume, add the addresses, start, check until good, check ...
 //!   stop, move,
 //!   failure:          stop, remove the addresses, unmount, release
 //!   end of the lease: abort the volume, remove the addresses, release, stop
@@ -26,6 +26,7 @@
 //! uses no sandbox that a command would inherit.
 
 mod addresses;
+mod expiry;
 mod state;
 
 use crate::shell::{Job, Shell};
@@ -53,6 +54,8 @@ const CHECK_LIMIT: Duration = Duration::from_secs(10);
 const START_POLL: Duration = Duration::from_millis(100);
 /// How long the kernel may take to accept a new address.
 const ADDRESS_LIMIT: Duration = Duration::from_secs(5);
+/// The pause before a failed removal of an address is repeated.
+const REMOVAL_RETRY: Duration = Duration::from_secs(1);
 /// How long a start or stop command may delay the exit of this process.
 const COMMAND_GRACE: Duration = Duration::from_secs(12);
 /// A service process exits within this time, which includes the unmount and the release.
@@ -105,8 +108,8 @@ pub fn main() -> ! {
     proc::setproctitle(&state.name);
     let shell = Shell::log_in(&state.name, "root").unwrap_or_else(|e| fatal!(e, "user root"));
     proc::child_ready(debug);
-    // rpath: the mount point.  inet, mcast: finding and announcing the addresses.
-    let promises = "stdio rpath recvfd proc exec inet mcast";
+    // rpath: the mount point.  From wpath on: marking, announcing, finding and setting addresses.
+    let promises = "stdio rpath recvfd proc exec wpath cpath inet mcast route wroute";
     pledge(promises).unwrap_or_else(|e| fatal!(e, "pledge"));
     ServiceProcess {
         state,
@@ -121,6 +124,7 @@ pub fn main() -> ! {
 impl ServiceProcess {
     fn serve(&mut self, legacy: Legacy) -> ! {
         if let Legacy::Grant(grant) = legacy {
+            self.state.addresses.inherit(grant.until);
             self.state.status.grant = Some(grant);
             self.state.status.last_fence = grant.fence;
             self.state.volume = Volume::Attached;
@@ -128,6 +132,7 @@ impl ServiceProcess {
             let _ = self.resume();
             self.finish();
         } else {
+            self.state.addresses.inherit(Duration::ZERO);
             self.state.addresses.remove();
             self.state.dispatch();
             if legacy == Legacy::Unknown || self.may_be_running() {
@@ -136,6 +141,7 @@ impl ServiceProcess {
         }
         loop {
             self.await_stopped();
+            self.remove_addresses(|state| state.exit.is_none());
             self.state.status.is_ready = !self.state.is_exiting(Exit::Leave);
             let last = self.state.status.last_fence;
             while self.state.status.is_ready && self.state.status.last_fence == last {
@@ -152,7 +158,7 @@ impl ServiceProcess {
     }
 
     /// Whether the service may be running without the volume: on the dead mount of an earlier dfsd,
-    /// or on the files of the covered directory.  A start command would then leave it there.
+    /// or on the files of the covered directory.
     fn may_be_running(&self) -> bool {
         let entries = fs::read_dir(&self.state.service.point);
         entries.map_or(true, |mut entries| entries.next().is_some())
@@ -161,11 +167,11 @@ impl ServiceProcess {
     /// Mounts the volume, adds the addresses, and runs the start command.
     fn start(&mut self) -> Result<(), Ended> {
         log_info!("{}: starting", self.state.name);
-        if self.may_be_running() {
-            let result = self.stop();
-            if self.lingers {
-                self.judge(result, Failure::Stop)?;
-            }
+        self.state.tell_parent(&ServiceToParent::Busy(true));
+        // A start command would leave a copy that already runs as it is, without the volume.
+        let result = self.stop();
+        if self.lingers {
+            self.judge(result, Failure::Stop)?;
         }
         self.proceed()?;
         self.state.volume = Volume::Attaching;
@@ -173,16 +179,17 @@ impl ServiceProcess {
         while self.state.volume == Volume::Attaching {
             self.wait(None);
         }
-        self.add_addresses(false)?;
+        self.add_addresses()?;
         let deadline = Instant::now() + self.state.service.timeout;
         let result = self.run(Command::Start, deadline);
         self.judge(result, Failure::Start)?;
+        self.state.tell_parent(&ServiceToParent::Busy(false));
         self.await_good_check(deadline)
     }
 
     /// Goes on with the grant of the previous process.
     fn resume(&mut self) -> Result<(), Ended> {
-        self.add_addresses(true)?;
+        self.add_addresses()?;
         match self.state.status.grant.map(|it| it.phase) {
             Some(Phase::Starting) => {
                 self.await_good_check(Instant::now() + self.state.service.timeout)?
@@ -193,9 +200,11 @@ impl ServiceProcess {
         self.monitor()
     }
 
-    fn add_addresses(&mut self, is_inherited: bool) -> Result<(), Ended> {
+    fn add_addresses(&mut self) -> Result<(), Ended> {
         let grant = self.state.status.grant.ok_or(Ended)?;
-        let are_added = self.state.addresses.add(now(), grant.until, is_inherited);
+        let are_added = self.state.addresses.add(now(), grant.until);
+        // If the lease has ended meanwhile, that is the failure.
+        self.state.dispatch();
         let deadline = Instant::now() + ADDRESS_LIMIT;
         while are_added && !self.state.addresses.are_usable() && Instant::now() < deadline {
             self.wait(Some(Instant::now() + START_POLL));
@@ -210,15 +219,21 @@ impl ServiceProcess {
 
     /// Checks a service that is starting, until that succeeds or `deadline` has passed.
     fn await_good_check(&mut self, deadline: Instant) -> Result<(), Ended> {
+        let mut previous = None;
         loop {
-            let result = self.run(Command::Check, self.check_deadline());
+            let mut result = self.run(Command::Check, deadline.min(self.check_deadline()));
             if result == HookResult::Ok || Instant::now() + START_POLL >= deadline {
+                // The previous check says more than one that the deadline has cut short.
+                if let Some(previous) = previous.filter(|_| result == HookResult::TimedOut) {
+                    (result, self.check_output) = previous;
+                }
                 self.log_if_bad(result);
                 self.judge(result, Failure::Check)?;
                 self.state.set_phase(Phase::Running);
                 log_info!("{}: running", self.state.name);
                 return Ok(());
             }
+            previous = Some((result, std::mem::take(&mut self.check_output)));
             self.pause(START_POLL)?;
         }
     }
@@ -255,6 +270,8 @@ impl ServiceProcess {
     fn finish(&mut self) {
         log_info!("{}: stopping", self.state.name);
         self.state.set_phase(Phase::Stopping);
+        let has_grant = self.state.status.grant.is_some();
+        self.state.tell_parent(&ServiceToParent::Busy(has_grant));
         let result = self.stop();
         if result.is_failure() {
             self.state.fail(Failure::Stop(result));
@@ -264,10 +281,24 @@ impl ServiceProcess {
             self.state.tell_parent(&ServiceToParent::Detach);
             self.await_detached();
         }
-        self.state.fence();
+        self.state.abort_volume();
+        // The release lets another node add them.
+        self.remove_addresses(|state| state.status.grant.is_some());
+        self.state.status.grant = None;
         self.await_detached();
+        self.state.tell_parent(&ServiceToParent::Busy(false));
         if !self.lingers {
             log_info!("{}: stopped", self.state.name);
+        }
+    }
+
+    /// Removes the addresses, and repeats that after a failure for as long as `must_retry` holds.
+    fn remove_addresses(&mut self, must_retry: fn(&State) -> bool) {
+        while !self.state.addresses.remove() && must_retry(&self.state) {
+            let next = Instant::now() + REMOVAL_RETRY;
+            while must_retry(&self.state) && Instant::now() < next {
+                self.wait(Some(next));
+            }
         }
     }
 
@@ -276,8 +307,9 @@ impl ServiceProcess {
     fn stop(&mut self) -> HookResult {
         let result = self.run(Command::Stop, Instant::now() + self.state.service.timeout);
         let may_check = result.is_failure() && self.state.service.check.is_some();
+        let probe = may_check.then(|| self.run(Command::Probe, self.check_deadline()));
         self.lingers = result == HookResult::TimedOut
-            || may_check && self.run(Command::Probe, self.check_deadline()) == HookResult::Ok;
+            || matches!(probe, Some(HookResult::Ok | HookResult::Cancelled));
         result
     }
 
@@ -412,11 +444,6 @@ impl ServiceProcess {
             }
             if let Some((_, since)) = self.state.exit {
                 deadline = deadline.min(since + COMMAND_GRACE);
-                if self.state.is_exiting(Exit::Suspend) && since.elapsed() >= COMMAND_GRACE {
-                    job.abandon();
-                    self.suspend_if_asked();
-                    return HookResult::Cancelled;
-                }
             }
             if Instant::now() >= deadline {
                 break Err(HookResult::TimedOut);

@@ -130,12 +130,16 @@ impl State {
     /// Ends the grant at once: aborts the volume and removes the addresses.  The parent does the
     /// first by itself, so neither waits for the other.
     pub fn fence(&mut self) {
+        self.abort_volume();
+        self.addresses.remove();
+        self.status.grant = None;
+    }
+
+    pub fn abort_volume(&mut self) {
         if self.volume != Volume::Detached {
             self.volume = Volume::Detaching;
             self.tell_parent(&ServiceToParent::Abort);
         }
-        self.addresses.remove();
-        self.status.grant = None;
     }
 
     fn lose(&mut self, failure: Failure) {

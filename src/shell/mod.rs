@@ -130,13 +130,6 @@ impl Job {
         let _ = self.shell.kill();
     }
 
-    /// Lets a running command go on after this process has exited.
-    pub fn abandon(mut self) {
-        let _ = self.guard.kill();
-        let _ = self.guard.wait();
-        std::mem::forget(self);
-    }
-
     /// Kills only the guard of a command that has exited, so that the command's background
     /// processes keep running: mail(1) delivers in one.
     pub fn release(mut self) {

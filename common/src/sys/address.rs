@@ -12,8 +12,12 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The IP addresses of services: adding and removing them with the system's own tool, and telling
-//! the neighbours.  Nothing here reads from the network.
+//! The IP addresses of services: adding and removing them, and telling the neighbours.  Nothing
+//! here reads from the network.
+
+#[cfg_attr(not(target_os = "openbsd"), path = "address/linux.rs")]
+#[cfg_attr(target_os = "openbsd", path = "address/openbsd.rs")]
+mod os;
 
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::if_nametoindex;
@@ -24,10 +28,8 @@ use nix::sys::socket::{
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6, UdpSocket};
 use std::os::fd::AsRawFd;
-use std::process::{Command, Stdio};
-use std::time::Duration;
 
-pub use os::{add, extend, remove};
+pub use os::{add, extend, mark, may_remove, remove};
 
 /// The IP address in `addr`, if it is one.
 fn ip_of(addr: Option<SockaddrStorage>) -> Option<IpAddr> {
@@ -57,8 +59,9 @@ pub fn is_usable(ip: IpAddr) -> bool {
 
 /// The interface that has the address `ip`.
 pub fn owner(ip: IpAddr) -> io::Result<Option<String>> {
-    let found = getifaddrs()?.find(|entry| ip_of(entry.address) == Some(ip));
-    Ok(found.as_ref().map(interface_name))
+    let entries = getifaddrs()?.filter(|entry| ip_of(entry.address) == Some(ip));
+    let mut names = entries.map(|entry| interface_name(&entry));
+    Ok(names.find(|name| os::is_in_own_domain(name)))
 }
 
 /// Linux gives the label of an address, such as eth0:1, in place of its interface.
@@ -109,111 +112,4 @@ fn advertise(interface: &str, hardware: [u8; 6], ip: Ipv6Addr) -> io::Result<()>
     let packet = [&HEADER[..], &ip.octets(), &OPTION, &hardware].concat();
     sendto(fd.as_raw_fd(), &packet, &to, MsgFlags::MSG_DONTWAIT)?;
     Ok(())
-}
-
-/// Runs `program` with the words of `line`.  If it fails, its message becomes the error.
-fn run(program: &str, line: &str) -> io::Result<()> {
-    let mut command = Command::new(program);
-    command.args(line.split(' ')).env_clear();
-    command.env("PATH", "/sbin:/usr/sbin:/bin:/usr/bin");
-    // A pipe, because /dev/null cannot be opened under pledge(2).
-    let output = command.stdin(Stdio::piped()).output();
-    let output = output.map_err(|e| io::Error::other(format!("{program}: {e}")))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let message = String::from_utf8_lossy(&output.stderr);
-    Err(io::Error::other(format!("{program}: {}", message.trim())))
-}
-
-#[cfg(not(target_os = "openbsd"))]
-mod os {
-    use super::*;
-
-    /// Adds an address, which the kernel removes by itself after `lifetime`.  It is marked as
-    /// deprecated, so that no connection of another program picks it as its source.
-    pub fn add(interface: &str, ip: IpAddr, prefix: u8, lifetime: Duration) -> io::Result<()> {
-        let seconds = lifetime.as_secs();
-        let options = if ip.is_ipv6() { " nodad" } else { "" };
-        let address = format!("{ip}/{prefix} dev {interface}{options}");
-        run(
-            "ip",
-            &format!("address replace {address} valid_lft {seconds} preferred_lft 0"),
-        )
-    }
-
-    /// Gives an address of `add` a new lifetime.
-    pub fn extend(interface: &str, ip: IpAddr, prefix: u8, lifetime: Duration) -> io::Result<()> {
-        add(interface, ip, prefix, lifetime)
-    }
-
-    /// Removes an address, if it has the mark of `add`.  So a mistake in dfsd.conf cannot remove
-    /// the machine's own.
-    pub fn remove(interface: &str, ip: IpAddr) -> io::Result<()> {
-        run(
-            "ip",
-            &format!("address flush dev {interface} to {ip} deprecated"),
-        )
-    }
-
-    pub fn hardware_length(link: &LinkAddr) -> usize {
-        link.halen()
-    }
-
-    /// Broadcasts an ARP announcement (RFC 5227, section 2.3).  A packet socket without a protocol
-    /// receives nothing.
-    pub fn send_gratuitous_arp(link: &LinkAddr, ip: Ipv4Addr) -> io::Result<()> {
-        // The frame's type; Ethernet and IPv4, with their address lengths; a request.
-        const HEADER: [u8; 10] = [8, 6, 0, 1, 8, 0, 6, 4, 0, 1];
-        let own = link.addr().unwrap_or_default();
-        let ip = ip.octets();
-        let frame = [&[0xff; 6][..], &own, &HEADER, &own, &ip, &[0; 6], &ip].concat();
-        let fd = socket(
-            AddressFamily::Packet,
-            SockType::Raw,
-            SockFlag::SOCK_CLOEXEC,
-            None,
-        )?;
-        sendto(fd.as_raw_fd(), &frame, link, MsgFlags::MSG_DONTWAIT)?;
-        Ok(())
-    }
-}
-
-#[cfg(target_os = "openbsd")]
-mod os {
-    use super::*;
-
-    fn family(ip: IpAddr) -> &'static str {
-        if ip.is_ipv4() { "inet" } else { "inet6" }
-    }
-
-    /// Adds an address.  It stays until it is removed: IPv4 addresses have no lifetime here.
-    pub fn add(interface: &str, ip: IpAddr, prefix: u8, _lifetime: Duration) -> io::Result<()> {
-        let options = if ip.is_ipv6() { " pltime 0" } else { "" };
-        let family = family(ip);
-        run(
-            "ifconfig",
-            &format!("{interface} {family} {ip}/{prefix} alias{options}"),
-        )
-    }
-
-    pub fn extend(_: &str, _: IpAddr, _: u8, _lifetime: Duration) -> io::Result<()> {
-        Ok(())
-    }
-
-    pub fn remove(interface: &str, ip: IpAddr) -> io::Result<()> {
-        run(
-            "ifconfig",
-            &format!("{interface} {} {ip} -alias", family(ip)),
-        )
-    }
-
-    pub fn hardware_length(link: &LinkAddr) -> usize {
-        link.alen()
-    }
-
-    /// Does nothing: the kernel announces each new address (arp_rtrequest).
-    pub fn send_gratuitous_arp(_: &LinkAddr, _: Ipv4Addr) -> io::Result<()> {
-        Ok(())
-    }
 }

@@ -186,7 +186,7 @@ back_on_1()
 
 ctl("kill", "-p", 1)
 moves_to_2()
-eventually(lambda: events().count(("stop", 1)) == events().count(("start", 1)), "not stopped")
+eventually(lambda: [word for word, node in events() if node == 1][-1] == "stop", "not stopped")
 ctl("start", 1)
 back_on_1()
 
