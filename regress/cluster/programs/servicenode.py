@@ -15,7 +15,7 @@
 """servicenode.py: one node's part of a service: its mount point, commands that run long, an address
 that cannot be removed, and dfsctl without a terminal."""
 
-# cluster_up 2
+# cluster_up 3
 # time limit: 4 * LIMIT
 # setup: grep -q '^net=netns' "$CLUSTER/cluster" || skip "no network namespaces"
 
@@ -155,4 +155,4 @@ for step in (
     shows(1, state="running", node=1, standbys=[2])
     step()
 does(1, "service", "start", "db")
-healthy(1, 2)
+healthy(1, 2, 3)
