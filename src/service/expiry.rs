@@ -18,7 +18,7 @@
 //! makes mounts wait (src/kernel_locks.rs).  So this thread, and any holder of its lock, calls only
 //! `address::add`, `extend` and `remove`, and does not log.
 
-use super::state::{CLOCK_POLL, now};
+use super::clock::{CLOCK_POLL, now};
 use common::service::Address;
 use common::sys::address;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};

@@ -26,10 +26,12 @@
 //! uses no sandbox that a command would inherit.
 
 mod addresses;
+mod clock;
 mod expiry;
 mod state;
 
 use crate::shell::{Job, Shell};
+use clock::{CLOCK_POLL, now};
 use common::hook::HookResult;
 use common::imsg::Imsgbuf;
 use common::msg::PARENT_FRAME_MAX;
@@ -38,7 +40,7 @@ use common::sys::pledge::pledge;
 use common::sys::signal::Signal::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use common::sys::signal::Signals;
 use common::{fatal, fatalx, log, log_info, log_warn, log_warnx, proc};
-use state::{CLOCK_POLL, Exit, State, Volume, now};
+use state::{Exit, State, Volume};
 use std::fs;
 use std::thread::sleep;
 use std::time::{Duration, Instant};

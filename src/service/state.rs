@@ -16,6 +16,7 @@
 //! the messages of the parent and of raftd, and fences the service when its lease ends.
 
 use super::addresses::Addresses;
+use super::clock::{CLOCK_POLL, now};
 use crate::child::receive;
 use common::imsg::{Imsgbuf, Message};
 use common::msg::PARENT_FRAME_MAX;
@@ -23,14 +24,11 @@ use common::service::{
     Failure, Grant, LEASE_MAX, ParentToService, Phase, RaftdToService, Service, ServiceStatus,
     ServiceToParent,
 };
-use common::sys::poll::{PollFd, PollFlags, boottime};
+use common::sys::poll::{PollFd, PollFlags};
 use common::sys::signal::Signals;
 use common::{fatal, log, log_warnx};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::time::{Duration, Instant};
-
-/// How often the boot clock is read under a grant: a timeout does not count a suspend.
-pub const CLOCK_POLL: Duration = Duration::from_millis(250);
+use std::time::Instant;
 
 pub type ParentChannel = Imsgbuf<ServiceToParent, ParentToService>;
 
@@ -68,11 +66,6 @@ pub struct State {
     raftd: Option<Imsgbuf<ServiceStatus, RaftdToService>>,
     /// What raftd was last told.
     reported: Option<ServiceStatus>,
-}
-
-/// The boot clock.  If it fails, every lease counts as ended.
-pub fn now() -> Duration {
-    boottime().unwrap_or(Duration::MAX)
 }
 
 /// Sends `msg` without blocking.  A channel that is full or broken is closed: messages are few, so
