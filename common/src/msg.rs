@@ -37,7 +37,7 @@ pub use claim::{Claim, MountKey};
 pub use describe::{Class, Description, Reads};
 pub use grant::CacheGrant;
 pub use health::{DIR_LOCKS_MAX, FENCED_MAX, FencedHolder, Hang};
-pub use parent::{FusedToParent, ParentToFused, ParentToRaftd, RaftdToParent};
+pub use parent::{FusedToParent, Kernel, ParentToFused, ParentToRaftd, RaftdToParent};
 
 use crate::fs::{
     Attr, Cookie, Cred, Dirent, Fallocate, FsError, IO_MAX, InodeNo, KillPriv, MountRoot, ReqId,

@@ -101,7 +101,6 @@
 //! | known inode   | an inode whose FUSE lookup count is positive                                |
 //! | stale dentry  | a name in the kernel's cache that a remote change removed or replaced       |
 //! | pin           | a reference that keeps a removed inode in existence in raftd                |
-//! | cache mode    | whether the kernel (Linux) or fused (OpenBSD) caches names and attributes   |
 //! | successor     | the fused that takes over a mount from its *predecessor*                    |
 //! | pid           | the ID of the calling thread in a FUSE request; 0 if the kernel cannot tell |
 
@@ -120,7 +119,7 @@ use crate::state::saved;
 use crate::util::{linger, spawn};
 use common::imsg::Imsgbuf;
 use common::log::{exit, use_timer_thread};
-use common::msg::{FusedToParent, PARENT_FRAME_MAX};
+use common::msg::{FusedToParent, Kernel, PARENT_FRAME_MAX};
 use common::proc::{child_init, child_ready, drop_privileges, report_confined, setproctitle};
 use common::sys::pending::Processes;
 use common::sys::pledge::pledge_child;
@@ -242,17 +241,24 @@ fn main() {
     use_timer_thread();
 
     let backing_max = nofile.saturating_sub(NOFILE_OWN) as usize;
-    let readers = kernel::reader_count(&setup.device);
+    let readers = kernel::reader_count(setup.kernel, &setup.device);
     let lookups = setup.lookups.map(File::from);
-    let is_openbsd = kernel::is_openbsd(readers);
+    let is_openbsd = setup.kernel == Kernel::OpenBsd;
     let own_processes = processes.take_if(|_| !is_openbsd);
-    let ops = Ops::new(setup.mount, backing_max, readers, own_processes, lookups);
+    let ops = Ops::new(
+        setup.mount,
+        setup.kernel,
+        backing_max,
+        readers,
+        own_processes,
+        lookups,
+    );
     if is_openbsd {
         ops::process_table::start(&ops, processes);
     }
     // Without that file, as on OpenBSD, fused finds no mounts below a renamed directory.
     let _ = mountinfo.map(|it| ops.mountinfo.set(it.into()));
-    let take_over = |facts| ops.take_over(facts, !is_openbsd);
+    let take_over = |facts| ops.take_over(facts);
     if let Some(Err(e)) = inheritance.as_ref().map(take_over) {
         refuse_takeover(&point, &e);
     }
@@ -263,7 +269,7 @@ fn main() {
     let serve = kernel::open(setup.device, sockets, inheritance.zip(replay), &ops);
     let serve = serve.unwrap_or_else(|e| fatal!(e, "FUSE device"));
     log_panics("panic");
-    // Only now, since invalidations depend on the cache mode.
+    // Only now, since invalidations depend on the features in INIT.
     ops.connect(setup.sockets, &parent);
 
     child_ready(debug);

@@ -18,7 +18,7 @@ use crate::util::{linger, lock};
 use common::conf::Mount;
 use common::imsg::{ImsgReader, ImsgWriter, Message};
 use common::log::{exit, log_setverbose};
-use common::msg::{ChannelKind, FusedToParent, ParentToFused};
+use common::msg::{ChannelKind, FusedToParent, Kernel, ParentToFused};
 use common::{fatal, fatalx};
 use std::fmt::Display;
 use std::os::fd::OwnedFd;
@@ -62,6 +62,7 @@ pub struct Setup {
     /// The control and bulk channels to raftd.
     pub sockets: [OwnedFd; 2],
     pub device: OwnedFd,
+    pub kernel: Kernel,
     /// The socket to the lookup process.
     pub lookups: Option<OwnedFd>,
     /// The memory for the saved state, and whether a predecessor has used it.
@@ -95,7 +96,7 @@ pub fn receive(parent: &mut ParentReader) -> Setup {
                 ChannelKind::Control => control = Some(received(imsg.take_fd())),
                 ChannelKind::Bulk => bulk = Some(received(imsg.take_fd())),
             },
-            ParentToFused::FuseFd => device = Some(received(imsg.take_fd())),
+            ParentToFused::FuseFd(kernel) => device = Some((received(imsg.take_fd()), kernel)),
             ParentToFused::LookupFd => lookups = Some(received(imsg.take_fd())),
             ParentToFused::SavedStateFd { is_successor } => {
                 saved_state = Some((received(imsg.take_fd()), is_successor));
@@ -108,10 +109,11 @@ pub fn receive(parent: &mut ParentReader) -> Setup {
         }
     }
     match (mount, control, bulk, device) {
-        (Some(mount), Some(control), Some(bulk), Some(device)) => Setup {
+        (Some(mount), Some(control), Some(bulk), Some((device, kernel))) => Setup {
             mount,
             sockets: [control, bulk],
             device,
+            kernel,
             lookups,
             saved_state,
         },

@@ -18,6 +18,7 @@
 
 use crate::kernel::{INIT, message, u32_at, u32s};
 use crate::{Options, unmounted};
+use common::msg::Kernel;
 
 const BIG_WRITES: u32 = 1 << 5;
 const ASYNC_DIO: u32 = 1 << 15;
@@ -27,11 +28,31 @@ const SETXATTR_EXT: u32 = 1 << 29;
 /// fuser requests all but EXPLICIT_INVAL_DATA by default.
 #[test]
 fn async_direct_io_and_extended_setxattr_are_declined() {
-    let Some((_fused, device, _)) = unmounted(Options::default()) else {
+    let Some((_fused, device, _)) = unmounted(Kernel::Linux, Options::default()) else {
         return;
     };
     let wanted = BIG_WRITES | EXPLICIT_INVAL_DATA;
     let offer = u32s(&[7, 35, 1 << 17, wanted | ASYNC_DIO | SETXATTR_EXT]);
     let reply = device.send_raw(|unique| message(INIT, unique, 0, 0, &offer));
     assert_eq!(u32_at(&reply.unwrap(), 12), wanted);
+}
+
+#[test]
+fn fused_exits_if_init_is_from_another_kernel() {
+    for (named, offer, why) in [
+        (Kernel::Linux, [7, 19, 0, 0], "kernel is too old"),
+        (
+            Kernel::OpenBsd,
+            [7, 35, 1 << 17, EXPLICIT_INVAL_DATA],
+            "unlike OpenBSD",
+        ),
+    ] {
+        let Some((mut fused, device, _)) = unmounted(named, Options::default()) else {
+            return;
+        };
+        let reply = device.send_raw(|unique| message(INIT, unique, 0, 0, &u32s(&offer)));
+        assert!(reply.is_err(), "{named:?}");
+        assert_eq!(fused.wait_exit().code(), Some(1));
+        assert!(fused.log().contains(why), "{}", fused.log());
+    }
 }

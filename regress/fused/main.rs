@@ -56,7 +56,7 @@ use common::conf::{Mount as Conf, MountId};
 use common::fs::IO_MAX;
 use common::imsg::Imsgbuf;
 use common::msg::{
-    BULK_BUF, CONTROL_BUF, ChannelKind, FusedToParent, PARENT_FRAME_MAX, ParentToFused,
+    BULK_BUF, CONTROL_BUF, ChannelKind, FusedToParent, Kernel, PARENT_FRAME_MAX, ParentToFused,
 };
 use common::sys::mount::{MountFlags, fuse_mount, fuse_open, unmount};
 use common::sys::socket::{set_bufs, socketpair};
@@ -202,7 +202,13 @@ pub fn mount(options: Options) -> Option<Mount> {
     )
     .unwrap();
     let session = supervise(&dir, &device, options);
-    let (fused, raftd) = Fused::start(dir, device, None, Session::first(&session), options);
+    let (fused, raftd) = Fused::start(
+        dir,
+        (device, Kernel::Linux),
+        None,
+        Session::first(&session),
+        options,
+    );
     let mut mount = Mount {
         raftd,
         fused,
@@ -215,13 +221,13 @@ pub fn mount(options: Options) -> Option<Mount> {
 }
 
 /// Starts a fused on a simulated device that has not sent INIT yet.
-pub fn unmounted(options: Options) -> Option<(Fused, Arc<Device>, Arc<MockRaftd>)> {
+pub fn unmounted(kernel: Kernel, options: Options) -> Option<(Fused, Arc<Device>, Arc<MockRaftd>)> {
     if let Some(missing) = missing(false) {
         println!("SKIPPED: {missing}");
         return None;
     }
     let (device, theirs) = Device::new();
-    let (fused, raftd) = Fused::start(directory(), theirs, None, Session::None, options);
+    let (fused, raftd) = Fused::start(directory(), (theirs, kernel), None, Session::None, options);
     Some((fused, device, raftd))
 }
 
@@ -237,7 +243,13 @@ pub fn openbsd(options: Options) -> Option<OpenBsd> {
     let (paths, lookups) = socketpair().unwrap();
     let session = supervise(&dir, &theirs, options);
     let first = Session::first(&session);
-    let (mut fused, raftd) = Fused::start(dir, theirs, Some(lookups), first, options);
+    let (mut fused, raftd) = Fused::start(
+        dir,
+        (theirs, Kernel::OpenBsd),
+        Some(lookups),
+        first,
+        options,
+    );
     fused.wait_ready();
     Device::check_init(init);
     raftd.wait_resumed();
@@ -277,7 +289,7 @@ impl Fused {
     /// Starts fused as dfsd would, without waiting until it is ready.
     fn start(
         dir: PathBuf,
-        device: OwnedFd,
+        (device, kernel): (OwnedFd, Kernel),
         lookups: Option<OwnedFd>,
         session: Session,
         options: Options,
@@ -290,7 +302,7 @@ impl Fused {
                 raftd.clone()
             }
             _ => {
-                let caches_names = lookups.is_none();
+                let caches_names = kernel == Kernel::Linux;
                 let gets_ttls = !options.strict && !options.dirty;
                 MockRaftd::new(control, bulk, dir.join("backing"), caches_names, gets_ttls)
             }
@@ -337,7 +349,7 @@ impl Fused {
         send(ParentToFused::SocketIpc { channel }, Some(control_peer));
         let channel = ChannelKind::Bulk;
         send(ParentToFused::SocketIpc { channel }, Some(bulk_peer));
-        send(ParentToFused::FuseFd, Some(device));
+        send(ParentToFused::FuseFd(kernel), Some(device));
         if let Some(lookups) = lookups {
             send(ParentToFused::LookupFd, Some(lookups));
         }
@@ -408,7 +420,7 @@ impl Mount {
         let (device, saved_state, options) = self.session.take().unwrap();
         let session = Session::Successor(&saved_state, self.raftd.clone());
         let dir = std::mem::take(&mut self.fused.dir);
-        self.fused = Fused::start(dir, device, None, session, options).0;
+        self.fused = Fused::start(dir, (device, Kernel::Linux), None, session, options).0;
         let ready = self.fused.parent.as_mut().unwrap().recv_blocking();
         let is_ready = matches!(ready, Ok(Some(_)));
         assert!(is_ready || self.fused.log().contains("cannot resend requests"));
@@ -449,7 +461,14 @@ impl OpenBsd {
         let device = device.try_clone().unwrap();
         let (paths, lookups) = socketpair().unwrap();
         let dir = std::mem::take(&mut self.fused.dir);
-        self.fused = Fused::start(dir, device, Some(lookups), session, *options).0;
+        self.fused = Fused::start(
+            dir,
+            (device, Kernel::OpenBsd),
+            Some(lookups),
+            session,
+            *options,
+        )
+        .0;
         self.lookups = self.simulated.start_lookup_process(paths);
         self.fused.wait_ready();
         self.raftd.wait_resumed();

@@ -24,6 +24,7 @@ use crate::client::{Client, fails};
 use crate::kernel::{IN_HEADER, Op, message, u32_at, u32s, u64_at, u64s};
 use crate::raftd::Mode;
 use crate::{OpenBsd, Options, openbsd, unmounted};
+use common::msg::Kernel;
 use nix::Result;
 use nix::errno::Errno;
 use std::thread;
@@ -119,7 +120,7 @@ fn end_of_file_without_destroy() {
 
 #[test]
 fn a_request_before_init() {
-    let Some((mut fused, device, _)) = unmounted(Options::default()) else {
+    let Some((mut fused, device, _)) = unmounted(Kernel::OpenBsd, Options::default()) else {
         return;
     };
     let answer = device.send_raw(|unique| message(Op::Getattr as u32, unique, 1, 0, &[0; 16]));

@@ -22,6 +22,7 @@ use crate::kernel::{Op, u32s, u64_at, u64s};
 use crate::raftd::Mode;
 use crate::{OpenBsd, Options, forbid_spawn, openbsd, unmounted, wait_until};
 use common::fs::FsError;
+use common::msg::Kernel;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use std::collections::BTreeSet;
@@ -699,7 +700,7 @@ fn unmount_with_writes_in_flight() {
 /// OpenBSD 7.8 and 7.9 start with 184 bytes: a null pointer, and the value 19 at offset 20.
 #[test]
 fn a_kernel_that_is_too_old() {
-    let Some((mut fused, device, _)) = unmounted(Options::default()) else {
+    let Some((mut fused, device, _)) = unmounted(Kernel::OpenBsd, Options::default()) else {
         return;
     };
     let mut request = vec![0; 184];

@@ -22,6 +22,7 @@ use crate::raftd::Mode;
 use crate::script::Script;
 use crate::{Options, mount, openbsd, scenarios, unmounted, wait_until};
 use common::fs::FsError;
+use common::msg::Kernel;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg, OFlag};
 use std::os::unix::fs::FileExt;
@@ -187,7 +188,7 @@ fn syncfs_waits_for_the_commit() {
         ahead: false,
         ..Options::default()
     };
-    let Some((_fused, device, raftd)) = unmounted(options) else {
+    let Some((_fused, device, raftd)) = unmounted(Kernel::Linux, options) else {
         return;
     };
     let mut offer = u32s(&[7, 47, 1 << 17, EXPLICIT_INVAL_DATA | INIT_EXT, HAS_SYNCFS]);

@@ -30,7 +30,7 @@ use common::ctl::CtlResult;
 use common::log::{log_verbose, reason};
 use common::msg::{BULK_BUF, CONTROL_BUF, ChannelKind, FusedToParent, MountKey, ParentToFused};
 use common::proc::{Exit, Pid};
-use common::sys::mount::blocks_lookups;
+use common::sys::mount::{KERNEL, blocks_lookups};
 use common::{log_debug, log_info, log_warnx};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
@@ -153,7 +153,7 @@ impl Parent {
                 ParentToFused::SavedStateFd { is_successor },
                 Some(saved_state),
             ),
-            (ParentToFused::FuseFd, Some(device)),
+            (ParentToFused::FuseFd(KERNEL), Some(device)),
             (ParentToFused::Startup, None),
         ] {
             fused.send(msg, fd);

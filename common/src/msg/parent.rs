@@ -21,6 +21,17 @@ use crate::hook::HookRule;
 use crate::imsg::message;
 use serde::{Deserialize, Serialize};
 
+/// The kind of kernel that a mount is attached to.  Only the parent chooses it, since a wrong value
+/// would turn permission checks off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Kernel {
+    /// Caches names, attributes and data until they are invalidated.  Checks ownership, the sticky
+    /// bit and the set-group-ID bit.
+    Linux,
+    /// Asks every time, so fused has the caches.  Leaves those checks to dfsd.
+    OpenBsd,
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[allow(clippy::large_enum_variant, reason = "these messages are rare")]
 pub enum ParentToRaftd {
@@ -113,8 +124,8 @@ pub enum ParentToFused {
     SocketIpc {
         channel: ChannelKind,
     },
-    /// The FUSE device, mounted.  [fd]
-    FuseFd,
+    /// The FUSE device, mounted, and the kernel behind it.  [fd]
+    FuseFd(Kernel),
     /// The socket to the mount's lookup process.  On Linux, sent again for each new one.  [fd]
     LookupFd,
     /// The memory in which fused saves its state.  A successor finds its predecessor's there, and
@@ -186,7 +197,7 @@ message!(RaftdToParent, 2, {
 message!(ParentToFused, 3, {
     ParentToFused::ReconfMount(..) => "IMSG_RECONF_MOUNT",
     ParentToFused::SocketIpc { .. } => "IMSG_SOCKET_IPC",
-    ParentToFused::FuseFd => "IMSG_FUSE_FD",
+    ParentToFused::FuseFd(..) => "IMSG_FUSE_FD",
     ParentToFused::LookupFd => "IMSG_LOOKUP_FD",
     ParentToFused::SavedStateFd { .. } => "IMSG_SAVED_STATE_FD",
     ParentToFused::HandOver => "IMSG_HAND_OVER",
@@ -194,7 +205,7 @@ message!(ParentToFused, 3, {
     ParentToFused::LogVerbose(..) => "IMSG_LOG_VERBOSE",
     ParentToFused::WatchdogFd => "IMSG_WATCHDOG_FD",
     ParentToFused::RaftdIsLate(..) => "IMSG_RAFTD_IS_LATE",
-}, fd: ParentToFused::SocketIpc { .. } | ParentToFused::FuseFd | ParentToFused::LookupFd
+}, fd: ParentToFused::SocketIpc { .. } | ParentToFused::FuseFd(..) | ParentToFused::LookupFd
    | ParentToFused::SavedStateFd { .. } | ParentToFused::WatchdogFd);
 
 message!(FusedToParent, 4, {

@@ -19,7 +19,6 @@
 //!
 //! | file                       | what differs                               |
 //! | -------------------------- | ------------------------------------------ |
-//! | fused/src/kernel/mod.rs    | how many threads may read the device       |
 //! | raftd/src/mount/write.rs   | whether the kernel checks ownership        |
 //! | regress/dfsd/dir.rs        | umount(8), and how file flags are cleared  |
 //! | regress/fused/append.rs    | whether the kernel passes O_APPEND on      |

@@ -15,6 +15,7 @@
 //! The FUSE device, mount(2), unmount(2) and the mount table, for the parent.  Only `statfs` sends
 //! a request to a mount, which blocks on its fused.
 
+use crate::msg::Kernel;
 #[cfg(not(target_os = "openbsd"))]
 use nix::mount::{MntFlags, MsFlags, mount};
 #[cfg(target_os = "openbsd")]
@@ -24,6 +25,13 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+
+/// This machine's kernel, which the parent names to its children.
+pub const KERNEL: Kernel = if cfg!(target_os = "openbsd") {
+    Kernel::OpenBsd
+} else {
+    Kernel::Linux
+};
 
 /// The type of dfsd's mounts in the mount table.  OpenBSD has no subtypes.
 pub const FSTYPE: &str = if cfg!(target_os = "openbsd") {

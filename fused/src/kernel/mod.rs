@@ -30,11 +30,11 @@ use self::notify::start_notifying;
 pub use self::relay::Sockets;
 use self::requests::Device;
 use crate::ops::{MAX_BACKGROUND, Ops};
-use crate::state::CacheMode;
 use crate::state::saved::{self, Inheritance};
 use crate::util::MUST_LINGER;
 use common::fs::{IO_MAX, S_IFMT};
 use common::log_debug;
+use common::msg::Kernel;
 use common::sys::mount::fuse_dup;
 use fuser::{Config, InitFlags, KernelConfig, Session, SessionACL, Version};
 use std::fs::File;
@@ -54,19 +54,14 @@ const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How many threads should read `device`.  fuser supports several only on Linux, and only if the
 /// unmount wakes all of them.  That excludes the socket on which tests simulate a kernel.
-pub fn reader_count(device: &OwnedFd) -> usize {
+pub fn reader_count(kernel: Kernel, device: &OwnedFd) -> usize {
     let stat = nix::sys::stat::fstat(device);
     let is_device = stat.is_ok_and(|st| st.st_mode & S_IFMT == S_IFCHR);
-    if cfg!(target_os = "linux") && is_device {
+    if kernel == Kernel::Linux && is_device {
         READERS
     } else {
         1
     }
-}
-
-/// Whether a device with this many readers is OpenBSD's, or the simulation of that.
-pub fn is_openbsd(readers: usize) -> bool {
-    readers == 1
 }
 
 /// Answers the kernel's INIT, or replays that of the predecessor, and starts the notifier threads
@@ -79,7 +74,7 @@ pub fn open(
 ) -> io::Result<impl FnOnce() -> io::Result<()>> {
     let (inheritance, replay) = predecessor.unzip();
     let mut teardown = None;
-    if is_openbsd(ops.device_readers) {
+    if ops.kernel == Kernel::OpenBsd {
         let pause = handover::stop_if_asked;
         let (socket, ended) =
             relay::start(sockets, device.into(), inheritance.as_ref(), ops, pause)?;
@@ -109,9 +104,8 @@ pub fn open(
         fuse_dup(raw.as_fd(), session.as_fd())?;
         resender.resend(&raw)?;
     }
-    let cache_mode = ops.cache_mode();
     ops.start_lookups();
-    if cache_mode == CacheMode::Kernel {
+    if ops.kernel == Kernel::Linux {
         start_notifying(ops, &raw);
     }
     let ops = ops.clone();
@@ -128,8 +122,22 @@ pub fn open(
     })
 }
 
-/// Handles INIT, and chooses the cache mode.  Returns whether FUSE_HANDLE_KILLPRIV_V2 is on.
+/// Fails unless the features offered in INIT fit the kernel that the parent has named.
+fn check_kernel(kernel: Kernel, offered: InitFlags) -> io::Result<()> {
+    // A kernel with this feature accepts invalidations.  OpenBSD (protocol 7.19) offers none.
+    let accepts_invalidations = offered.contains(InitFlags::FUSE_EXPLICIT_INVAL_DATA);
+    let why = match kernel {
+        // It would cache pages that fused cannot invalidate reliably.
+        Kernel::Linux if !accepts_invalidations => "kernel is too old: use Linux 5.2 or later",
+        Kernel::OpenBsd if accepts_invalidations => "kernel has a page cache, unlike OpenBSD 8.0",
+        _ => return Ok(()),
+    };
+    Err(io::Error::other(why))
+}
+
+/// Handles INIT.  Returns whether FUSE_HANDLE_KILLPRIV_V2 is on.
 fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
+    check_kernel(ops.kernel, config.capabilities())?;
     handover::save_init(config);
     // fuser requests these by default.  With FUSE_ASYNC_DIO, the parts of a large append would
     // arrive together, and be reordered.  FUSE_SETXATTR_EXT changes the layout of a request, which
@@ -164,30 +172,18 @@ fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
             log_debug!("kernel: {capability:?} not supported: continuing without it");
         }
     }
-    // A kernel with this feature accepts invalidations.  OpenBSD (protocol 7.19) offers none.
-    let explicit = InitFlags::FUSE_EXPLICIT_INVAL_DATA;
-    let cache_mode = if config.capabilities().contains(explicit) {
-        CacheMode::Kernel
-    } else if ops.device_readers > 1 {
-        // An old Linux: it would cache pages that fused cannot invalidate reliably.
-        let why = "kernel is too old: use Linux 5.2 or later";
-        return Err(io::Error::other(why));
-    } else {
-        CacheMode::Fused
-    };
-    ops.set_cache_mode(cache_mode);
     let maps_direct = InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
-    if cache_mode == CacheMode::Kernel && !config.capabilities().contains(maps_direct) {
+    if ops.kernel == Kernel::Linux && !config.capabilities().contains(maps_direct) {
         ops.set_cannot_map_direct();
     }
     let Version(_, minor) = config.kernel_abi();
-    let can_recall = cache_mode == CacheMode::Fused || minor >= RECALL_SINCE;
+    let can_recall = ops.kernel == Kernel::OpenBsd || minor >= RECALL_SINCE;
     ops.can_recall.store(can_recall, Ordering::Relaxed);
     ops.can_expire
         .store(minor >= EXPIRE_ONLY_SINCE, Ordering::Relaxed);
     ops.has_large_readdir
         .store(minor >= LARGE_READDIR_SINCE, Ordering::Relaxed);
-    if cache_mode == CacheMode::Fused {
+    if ops.kernel == Kernel::OpenBsd {
         MUST_LINGER.store(true, Ordering::Relaxed);
     }
     let v2 = InitFlags::FUSE_HANDLE_KILLPRIV_V2;

@@ -38,9 +38,9 @@ use super::{AsOf, AttrOut, State};
 use crate::state::access::Access;
 use crate::state::attr_readers::ANY_THREAD;
 use crate::state::ttl::Ttl;
-use crate::state::{CacheMode, Outdated, TTL};
+use crate::state::{Outdated, TTL};
 use common::fs::{Attr, InodeNo, ReqId};
-use common::msg::FsOp;
+use common::msg::{FsOp, Kernel};
 use std::time::Instant;
 
 impl State {
@@ -51,7 +51,7 @@ impl State {
     }
 
     pub(super) fn kernel_caches_listing(&self, dir: InodeNo) -> bool {
-        self.cache_mode == CacheMode::Kernel && self.may_cache_names(dir)
+        self.kernel == Kernel::Linux && self.may_cache_names(dir)
     }
 
     /// The owner against which the kernel has checked the current request.
@@ -73,7 +73,7 @@ impl State {
         let newest = inode.as_mut().is_none_or(|inode| {
             attr.size = inode.kernel_cache.newest_size(index, attr.size);
             inode.kernel_cache.lower_min_size(attr.size);
-            if self.cache_mode == CacheMode::Kernel {
+            if self.kernel == Kernel::Linux {
                 inode.offer_access(Access::of(&attr));
             }
             inode.record_sent(&attr, index)
@@ -81,7 +81,7 @@ impl State {
         let stale = !newest || self.changes.inode_changed_since(attr.ino, index);
         if let Some(inode) = inode.as_mut().filter(|_| !stale) {
             inode.has_xattrs = Some(attr.xattrs);
-            if self.cache_mode == CacheMode::Kernel {
+            if self.kernel == Kernel::Linux {
                 inode.keep_fallback(&attr);
             }
         }
@@ -90,12 +90,10 @@ impl State {
             inode.as_ref().is_some_and(|it| it.is_granted) && !self.names.gates.is_closing();
         let may_change = self.needs_lease && !attr.is_dir() && !is_granted;
         let leased = inode.as_ref().map_or(Ttl::ZERO, |inode| inode.ttl);
-        let cacheable = match self.cache_mode {
-            CacheMode::Kernel if self.strict || may_change && !stale => false,
-            CacheMode::Kernel => {
-                inode.is_some_and(|inode| inode.kernel_cache.note_attrs_sent(stale))
-            }
-            CacheMode::Fused => {
+        let cacheable = match self.kernel {
+            Kernel::Linux if self.strict || may_change && !stale => false,
+            Kernel::Linux => inode.is_some_and(|inode| inode.kernel_cache.note_attrs_sent(stale)),
+            Kernel::OpenBsd => {
                 self.inodes.cache_attr(&attr, !stale && !self.strict);
                 false
             }
@@ -154,9 +152,9 @@ impl State {
 
     /// The attributes in fused's own cache (OpenBSD only).
     pub(super) fn cached_attr(&mut self, ino: InodeNo) -> Option<Attr> {
-        match self.cache_mode {
-            CacheMode::Kernel => None,
-            CacheMode::Fused => self.inodes.get(ino)?.cached_attr().cloned(),
+        match self.kernel {
+            Kernel::Linux => None,
+            Kernel::OpenBsd => self.inodes.get(ino)?.cached_attr().cloned(),
         }
     }
 
@@ -170,7 +168,7 @@ impl State {
     ) {
         self.inodes.clear_cache(ino, Outdated::AttrsAndData);
         self.data.invalidate(ino);
-        if self.cache_mode == CacheMode::Kernel {
+        if self.kernel == Kernel::Linux {
             return;
         }
         let next = self.prune_changes();
@@ -196,11 +194,11 @@ impl State {
 
     /// Keeps the attributes of a directory as of log `index`, for the next GETATTR.
     pub(super) fn cache_dir_attr(&mut self, attr: Attr, index: u64) {
-        match self.cache_mode {
+        match self.kernel {
             // Nothing is sent: `prepare_attr` is called because it fills fused's cache.
-            CacheMode::Fused => drop(self.prepare_attr(attr, index)),
-            CacheMode::Kernel if self.changes.inode_changed_since(attr.ino, index) => (),
-            CacheMode::Kernel => self.inodes.cache_unsent(&attr, index),
+            Kernel::OpenBsd => drop(self.prepare_attr(attr, index)),
+            Kernel::Linux if self.changes.inode_changed_since(attr.ino, index) => (),
+            Kernel::Linux => self.inodes.cache_unsent(&attr, index),
         }
     }
 

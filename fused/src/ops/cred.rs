@@ -20,10 +20,10 @@
 //! if that shows every thread.
 
 use super::{Caller, Ops};
-use crate::state::CacheMode;
 use crate::state::access::{Access, CAP_CHOWN, overriding_capabilities};
 use crate::util::lock;
 use common::fs::{Cred, Fh, InodeNo, KillPriv};
+use common::msg::Kernel;
 use common::sys::pending::Processes;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
@@ -126,7 +126,7 @@ impl Ops {
         check: impl Fn(IsMember) -> T + Send + 'static,
         then: impl FnOnce(&Ops, Result<T, Errno>) + Send + 'static,
     ) {
-        if self.cache_mode() == CacheMode::Kernel {
+        if self.kernel == Kernel::Linux {
             return then(self, Ok(check(&|group| on_linux(self, caller, group))));
         }
         let is_primary = move |group| group == caller.cred.gid;
@@ -229,7 +229,7 @@ impl Ops {
             return KillPriv::No;
         }
         let mut state = lock(&self.state);
-        if state.cache_mode == CacheMode::Fused && caller.cred.uid != 0 {
+        if state.kernel == Kernel::OpenBsd && caller.cred.uid != 0 {
             return KillPriv::NotInGroup;
         }
         let inode = state.inodes.get(ino).filter(|i| i.is_sgid_without_exec());

@@ -30,10 +30,9 @@
 //! | OpenBSD | calls that wait for a locked vnode, which no signal ends |
 
 use super::{Locked, MAX_BACKGROUND, Ops, Ticket, Wake};
-use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::ReqId;
-use common::msg::FusedToRaftd;
+use common::msg::{FusedToRaftd, Kernel};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -91,9 +90,9 @@ impl Ops {
     /// so many changes are in flight that Linux may be holding back more.
     fn after_changes_cease(&self, until: Instant, rounds: u32, then: Wake) {
         let check = move |ops: &Ops, _| {
-            let changes = match ops.cache_mode() {
-                CacheMode::Kernel => lock(&ops.state).data.writebacks(),
-                CacheMode::Fused => ops.calls.changes().len(),
+            let changes = match ops.kernel {
+                Kernel::Linux => lock(&ops.state).data.writebacks(),
+                Kernel::OpenBsd => ops.calls.changes().len(),
             };
             if changes > 0 && Instant::now() < until {
                 ops.after_changes_cease(until, rounds, then);
@@ -104,9 +103,9 @@ impl Ops {
             }
         };
         self.after_changes(move |ops| {
-            let pause = match ops.cache_mode() {
-                CacheMode::Kernel => READ_PAUSE,
-                CacheMode::Fused => VNODE_PAUSE,
+            let pause = match ops.kernel {
+                Kernel::Linux => READ_PAUSE,
+                Kernel::OpenBsd => VNODE_PAUSE,
             };
             let pause = Ticket::until(Instant::now() + pause);
             ops.defer_reply(&mut lock(&ops.state), pause, check);

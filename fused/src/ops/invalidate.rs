@@ -16,13 +16,13 @@
 //! has received them.
 
 use super::{OnResume, Ops, State, Ticket};
+use crate::state::Outdated;
 use crate::state::byte_ranges::ByteRanges;
 use crate::state::invalidate::InodeInval;
 use crate::state::kernel_cache::SETTLE_TIME;
-use crate::state::{CacheMode, Outdated};
 use crate::util::lock;
 use common::fs::InodeNo;
-use common::msg::FusedToRaftd;
+use common::msg::{FusedToRaftd, Kernel};
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -49,7 +49,7 @@ impl Ops {
             .inodes
             .clear_cache(ino, Outdated::with_data_from(from));
         state.data.invalidate(ino);
-        if state.cache_mode == CacheMode::Fused || !state.inodes.is_known(ino) {
+        if state.kernel == Kernel::OpenBsd || !state.inodes.is_known(ino) {
             return;
         }
         let inode = state.inodes.get_or_new(ino);
@@ -104,7 +104,7 @@ impl Ops {
         if let Some(inode) = state.inodes.get(ino) {
             inode.set_owner_changed();
         }
-        if state.cache_mode == CacheMode::Kernel && state.inodes.is_known(ino) {
+        if state.kernel == Kernel::Linux && state.inodes.is_known(ino) {
             let cache = &mut state.inodes.get_or_new(ino).kernel_cache;
             if cache.note_remote_change(None) {
                 self.drop_cached_inode(&mut state, ino, None);
@@ -126,7 +126,7 @@ impl Ops {
         state.changes.record_all(index);
         state.inodes.invalidate_all_checksums();
         state.clear_caches(index);
-        if state.cache_mode == CacheMode::Kernel {
+        if state.kernel == Kernel::Linux {
             self.expire_names(&mut state);
             state.inodes.invalidate_all(&self.invalidations);
             if state.names.gates.is_enabled() {
@@ -157,11 +157,11 @@ impl Ops {
 
     /// Drops the attributes of `ino`, and its data from `data`, from fused's or the kernel's cache.
     pub(super) fn drop_cached_inode(&self, state: &mut State, ino: InodeNo, data: Option<u64>) {
-        match state.cache_mode {
-            CacheMode::Fused => state
+        match state.kernel {
+            Kernel::OpenBsd => state
                 .inodes
                 .clear_cache(ino, Outdated::with_data_from(data)),
-            CacheMode::Kernel => self.drop_kernel_pages(state, ino, ByteRanges::from_offset(data)),
+            Kernel::Linux => self.drop_kernel_pages(state, ino, ByteRanges::from_offset(data)),
         }
     }
 

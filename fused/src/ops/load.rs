@@ -20,12 +20,11 @@
 
 use super::Ops;
 use super::process_table::{ProcessTable, RECENT};
-use crate::state::CacheMode;
 use crate::state::latency::METER;
 use crate::util::lock;
 use common::fs::Fh;
 use common::load::{Process, Query, Report, Requester, Subject};
-use common::msg::FusedToRaftd;
+use common::msg::{FusedToRaftd, Kernel};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::thread;
@@ -77,7 +76,7 @@ impl Ops {
     /// The process to which `thread` belongs, from a cache that is refreshed after `RECENT`.  On
     /// OpenBSD another thread looks it up, and an unnamed placeholder stands in until then.
     fn recent_process(&self, thread: u32, uid: u32) -> Option<Process> {
-        if self.cache_mode() == CacheMode::Fused {
+        if self.kernel == Kernel::OpenBsd {
             let known = self.process_table.process(thread, uid);
             return Some(known.unwrap_or_else(|| Process::new(thread, UNNAMED)));
         }

@@ -54,7 +54,6 @@ use self::names::Names;
 use self::process_table::ProcessTable;
 use self::takeover::Takeover;
 use crate::raftd::{RaftdChannel, free_spare_buffers};
-use crate::state::CacheMode;
 use crate::state::changes::RecentChanges;
 use crate::state::handle::Handles;
 use crate::state::inode::Inodes;
@@ -64,7 +63,7 @@ use crate::state::ttl::Ttl;
 use crate::util::{lock, spawn};
 use common::conf::Mount;
 use common::fs::{Attr, Cred, Fh, FsError, InodeNo, ReqId};
-use common::msg::{CacheGrant, FsRep};
+use common::msg::{CacheGrant, FsRep, Kernel};
 use common::sys::pending::Processes;
 use nix::errno::Errno;
 use std::fs::File;
@@ -201,9 +200,9 @@ pub type Wake = Box<dyn FnOnce(&Ops) + Send>;
 
 type Locked<'a> = MutexGuard<'a, State>;
 
-#[derive(Default)]
 struct State {
-    cache_mode: CacheMode,
+    /// A copy of `Ops::kernel`, for the methods of this type.
+    kernel: Kernel,
     /// The `strict` mount option: nothing is cached.
     strict: bool,
     /// Names and permissions are cached only under a lease: not `strict`, `dirty` or `snapshots`.
@@ -225,6 +224,7 @@ struct State {
 
 pub struct Ops {
     mount: Mount,
+    pub kernel: Kernel,
     control: Arc<RaftdChannel>,
     bulk: Arc<RaftdChannel>,
     state: Mutex<State>,
@@ -263,6 +263,7 @@ impl Ops {
     /// `backing_max` limits the number of open backing files.
     pub fn new(
         mount: Mount,
+        kernel: Kernel,
         backing_max: usize,
         device_readers: usize,
         processes: Option<Processes>,
@@ -275,6 +276,7 @@ impl Ops {
             control,
             bulk,
             state: Mutex::new(State {
+                kernel,
                 strict: mount.strict,
                 needs_lease: !mount.strict && !mount.dirty && mount.snapshots.is_none(),
                 shows_snapshots: mount.snapshots.is_some(),
@@ -282,7 +284,13 @@ impl Ops {
                 data: Data::new(cached_max),
                 quorum: true,
                 names: Names::new(lookups),
-                ..State::default()
+                attrs: Attrs::default(),
+                locks: Locks::default(),
+                takeover: Takeover::default(),
+                handles: Handles::default(),
+                inflight: Inflight::default(),
+                changes: RecentChanges::default(),
+                read_lease: None,
             }),
             timer: Condvar::new(),
             outage_changed: Condvar::new(),
@@ -302,17 +310,9 @@ impl Ops {
             can_prune: AtomicBool::new(false),
             blocked_readers: AtomicUsize::new(0),
             mount,
+            kernel,
             device_readers,
         })
-    }
-
-    /// Sets the cache mode during INIT, before anything can have been cached.
-    pub fn set_cache_mode(&self, cache_mode: CacheMode) {
-        lock(&self.state).cache_mode = cache_mode;
-    }
-
-    pub fn cache_mode(&self) -> CacheMode {
-        lock(&self.state).cache_mode
     }
 }
 

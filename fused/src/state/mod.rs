@@ -36,16 +36,6 @@ pub mod ttl;
 
 use std::time::Duration;
 
-/// Where names, attributes and data are cached.  INIT decides this.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum CacheMode {
-    /// In the kernel, until fused invalidates them (Linux).
-    Kernel,
-    /// In fused, because the kernel asks every time (OpenBSD).
-    #[default]
-    Fused,
-}
-
 /// What a change outdates in fused's own cache of an inode.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Outdated {

@@ -20,10 +20,10 @@ use crate::ops::request::{FALLBACK_TIMEOUT, attr_of, unexpected_response};
 use crate::ops::{AttrOut, Caller, Locked, Ops, Reply, Response, State, Ticket};
 use crate::state::access::Access;
 use crate::state::ttl::Ttl;
-use crate::state::{CacheMode, Outdated, SHORT_TTL, TTL};
+use crate::state::{Outdated, SHORT_TTL, TTL};
 use crate::util::lock;
 use common::fs::{Attr, Cred, FsError, InodeNo, S_IFDIR, S_IFREG, Time};
-use common::msg::{FsOp, FsRep};
+use common::msg::{FsOp, FsRep, Kernel};
 use nix::errno::Errno;
 use std::time::{Duration, Instant};
 
@@ -50,7 +50,7 @@ impl State {
         let lease = self
             .read_lease
             .as_ref()
-            .filter(|_| self.cache_mode == CacheMode::Fused);
+            .filter(|_| self.kernel == Kernel::OpenBsd);
         has_ttl || lease.is_some_and(|lease| lease.covers(&[ino]))
     }
 
@@ -61,7 +61,7 @@ impl State {
     fn note_access(&mut self, attr: &Attr, is_verified: bool) {
         match self.inodes.kernel_cache(attr.ino).filter(|_| attr.is_dir()) {
             Some(cache) if !is_verified => cache.add_old_access(attr.ino, Access::of(attr)),
-            Some(cache) if self.cache_mode == CacheMode::Fused => cache.clear_old_access(),
+            Some(cache) if self.kernel == Kernel::OpenBsd => cache.clear_old_access(),
             _ => (),
         }
     }
@@ -119,7 +119,7 @@ impl Ops {
         let thread = caller.pid;
         let began = Instant::now();
         let mut state = lock(&self.state);
-        if state.cache_mode == CacheMode::Kernel {
+        if state.kernel == Kernel::Linux {
             return self.getattr_on_linux(state, caller, (ino, has_handle), reply);
         }
         let (is_dir, needs_parent) = self.note_vnode(&mut state, ino, thread);
@@ -215,7 +215,7 @@ impl Ops {
         let needs_lease =
             checks_access && state.needs_lease && (is_uncovered || !state.is_access_leased(ino));
         let is_helper = state.is_lookup_process(cred.uid);
-        let is_linux = state.cache_mode == CacheMode::Kernel;
+        let is_linux = state.kernel == Kernel::Linux;
         // Linux cannot tell the stat(2) of a directory from a path through it, which must stay
         // free.  A GETATTR with a fallback is part of a lookup, which has had its barrier.
         let is_dir = is_root || state.inodes.is_dir(ino);
@@ -380,7 +380,7 @@ impl Ops {
     fn prepare_getattr_attr(&self, state: &mut State, pid: u32, attr: Attr, index: u64) -> AttrOut {
         let ino = attr.ino;
         let now = Instant::now();
-        let has_ttls = state.cache_mode == CacheMode::Kernel && !state.strict;
+        let has_ttls = state.kernel == Kernel::Linux && !state.strict;
         if let Some(cache) = state.inodes.kernel_cache(ino).filter(|_| has_ttls) {
             cache.readers().note_getattr(pid, &attr, now);
             if cache.must_invalidate(pid, &attr) {

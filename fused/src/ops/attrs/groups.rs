@@ -28,10 +28,9 @@ use crate::ops::errno::errno;
 use crate::ops::process_table::{NOTICED, UNNOTICED};
 use crate::ops::request::attr_of;
 use crate::ops::{Caller, Ops};
-use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{Attr, Cred, InodeNo, S_ISGID, SetAttr, SetTime};
-use common::msg::FsOp;
+use common::msg::{FsOp, Kernel};
 use nix::errno::Errno;
 use std::time::Duration;
 
@@ -156,7 +155,7 @@ impl Ops {
         }
         let mut state = lock(&self.state);
         // Linux checks a set-group-ID directory itself.
-        let is_unchecked = state.cache_mode == CacheMode::Fused;
+        let is_unchecked = state.kernel == Kernel::OpenBsd;
         let dir_has_sgid = is_unchecked && state.last_dir_attr(dir).mode & S_ISGID != 0;
         let group = state.inodes.get(dir).and_then(|dir| dir.group);
         drop(state);

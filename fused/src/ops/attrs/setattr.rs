@@ -17,12 +17,12 @@
 use crate::ops::errno::errno;
 use crate::ops::request::{attr_of, unexpected_response};
 use crate::ops::{AttrOut, Caller, Completion, DataReply, Ops, Reply, Response, State};
+use crate::state::Outdated;
 use crate::state::access::{Access, WRITE, capabilities_for};
 use crate::state::handle::Unapplied;
-use crate::state::{CacheMode, Outdated};
 use crate::util::lock;
 use common::fs::{Attr, Cred, FILE_MAX, Fh, InodeNo, SetAttr, SetTime, Statfs};
-use common::msg::{FsOp, FsRep, FusedToRaftd};
+use common::msg::{FsOp, FsRep, FusedToRaftd, Kernel};
 use nix::errno::Errno;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -95,7 +95,7 @@ impl Ops {
         if let (Err(e), None) = (self.end_walk(caller.pid, Some(ino), Errno::EROFS), fh) {
             return reply(Err(e));
         }
-        if self.cache_mode() == CacheMode::Kernel || caller.cred.uid == 0 {
+        if self.kernel == Kernel::Linux || caller.cred.uid == 0 {
             return self.setattr_as(caller, ino, fh, set, reply);
         }
         if lock(&self.state).kernel_uid(ino) != Some(caller.cred.uid) {

@@ -24,13 +24,12 @@ use super::open_cache::OpenedFile;
 use crate::ops::errno::errno;
 use crate::ops::request::attr_of;
 use crate::ops::{Caller, Locked, Ops, Reply, Response, State, Ticket};
-use crate::state::CacheMode;
 use crate::state::access::{Access, wanted_by};
 use crate::state::backing::Backing;
 use crate::state::handle::Handle;
 use crate::util::lock;
 use common::fs::{Attr, Cred, Fh, FsError, InodeNo};
-use common::msg::{FsOp, FsRep, FusedToRaftd, LookedUp};
+use common::msg::{FsOp, FsRep, FusedToRaftd, Kernel, LookedUp};
 use common::sys::file::O_DIRECT;
 use nix::errno::Errno;
 use std::time::{Duration, Instant};
@@ -85,7 +84,7 @@ impl State {
         inode.activate().opens += 1;
         let mut handle = Handle::new(ino, write, sync, direct);
         handle.can_map = flags & libc::O_ACCMODE == libc::O_RDWR;
-        if handle.can_map && self.cache_mode == CacheMode::Kernel {
+        if handle.can_map && self.kernel == Kernel::Linux {
             // The open drops all older pages before it returns.
             inode.allow_mapping(Some(inode.newest_version));
         }
@@ -181,10 +180,9 @@ impl Ops {
         }
         // raftd lets a pinned file be opened after its unlink.  Not every pin is an open file,
         // so fused must refuse that open itself.
-        let cache_mode = state.cache_mode;
-        let looked_up = match cache_mode {
-            CacheMode::Fused if state.names.begin_pinned_request(ino) => LookedUp::Current,
-            CacheMode::Kernel if has_found => LookedUp::Pinned,
+        let looked_up = match self.kernel {
+            Kernel::OpenBsd if state.names.begin_pinned_request(ino) => LookedUp::Current,
+            Kernel::Linux if has_found => LookedUp::Pinned,
             _ => LookedUp::Unpinned,
         };
         let needs_name = looked_up == LookedUp::Unpinned && !state.may_be_open(ino);
@@ -330,13 +328,12 @@ impl Ops {
         let index = file.index;
         // OpenBSD does not implement FIFOs and devices on FUSE.  It would send their reads and
         // writes here, and the data would be lost.
-        if state.cache_mode == CacheMode::Fused && !attr.is_file() && !attr.is_dir() {
+        if state.kernel == Kernel::OpenBsd && !attr.is_file() && !attr.is_dir() {
             drop(state);
             self.release_inode(ino);
             return reply(Err(Errno::EOPNOTSUPP));
         }
-        let keep_cache =
-            state.revalidate_page_cache(&attr) && state.cache_mode == CacheMode::Kernel;
+        let keep_cache = state.revalidate_page_cache(&attr) && state.kernel == Kernel::Linux;
         let mut opened = state.open_handle(ino, flags);
         // With cluster-wide locks, any close may have to unlock.
         opened.no_flush &= self.mount.local_lock;
@@ -344,7 +341,7 @@ impl Ops {
             state.inodes.set_backing(ino, backing);
         }
         let is_stale = state.changes.inode_changed_since(ino, index);
-        let is_linux = state.cache_mode == CacheMode::Kernel;
+        let is_linux = state.kernel == Kernel::Linux;
         let inode = state.inodes.get_or_new(ino);
         let suid_cleared = inode.record_unsent(&attr, index);
         inode.activate().remote.note_notified(attr.data_version);
@@ -355,7 +352,7 @@ impl Ops {
         let is_atime_due = keep_cache && state.must_see_reads(&self.mount, ino, flags);
         let accessed = is_atime_due && is_large && state.take_atime_due(&self.mount, ino);
         opened.keep_cache = keep_cache && (is_large || !is_atime_due);
-        if state.cache_mode == CacheMode::Fused {
+        if state.kernel == Kernel::OpenBsd {
             state.prepare_attr(attr, index);
             state.note_append_flag(pid, ino, flags);
         }

@@ -23,14 +23,16 @@ use crate::ops::errno::errno;
 use crate::ops::locks::overlay;
 use crate::ops::request::unexpected_response;
 use crate::ops::{DataReply, FilePos, Ops, State, TRIM_INTERVAL, Wake};
+use crate::state::Outdated;
 use crate::state::backing::{Backing, Checksums, Verdict};
 use crate::state::readahead::{FillId, READAHEAD_SIZE, ReadPlan};
-use crate::state::{CacheMode, Outdated};
 use crate::util::{lock, spawn};
 use common::checksum::decode;
 use common::conf::Mount;
 use common::fs::{BLOCK, Cred, IO_MAX, InodeNo};
-use common::msg::{CHECKSUM_WINDOW, DISK_READ_INTERVAL, DiskRead, FsOp, FsRep, FusedToRaftd};
+use common::msg::{
+    CHECKSUM_WINDOW, DISK_READ_INTERVAL, DiskRead, FsOp, FsRep, FusedToRaftd, Kernel,
+};
 use nix::errno::Errno;
 use std::sync::Arc;
 
@@ -221,8 +223,8 @@ impl Ops {
             return reply(Ok(prefix(rest.unwrap_or(&[]), size)));
         }
         // Only OpenBSD has readahead, and not on a `strict` mount.
-        let plan = match state.cache_mode {
-            CacheMode::Fused if !state.strict => state.inodes.plan_read(ino, offset, size),
+        let plan = match state.kernel {
+            Kernel::OpenBsd if !state.strict => state.inodes.plan_read(ino, offset, size),
             _ => ReadPlan::Bypass,
         };
         let fill = match plan {

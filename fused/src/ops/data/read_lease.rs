@@ -20,11 +20,10 @@
 
 use super::open_cache::OpenedFile;
 use crate::ops::{Ops, State};
-use crate::state::CacheMode;
 use crate::state::read_lease::ReadLease;
 use crate::util::{lock, spawn, wait};
 use common::fs::InodeNo;
-use common::msg::{FsOp, FusedToRaftd};
+use common::msg::{FsOp, FusedToRaftd, Kernel};
 use common::timing::OVERHANG;
 use std::ops::Range;
 use std::os::fd::OwnedFd;
@@ -150,7 +149,7 @@ impl Ops {
         let mut state = lock(&self.state);
         let may_be_stale =
             state.inodes.has_pending(ino) || state.changes.inode_changed_since(ino, index);
-        if state.cache_mode == CacheMode::Fused && !may_be_stale {
+        if state.kernel == Kernel::OpenBsd && !may_be_stale {
             state.data.open_cache.set_data(ino, data, index);
         }
     }

@@ -23,11 +23,10 @@
 use crate::ops::interrupt::{Call, CallKind};
 use crate::ops::request::FALLBACK_TIMEOUT;
 use crate::ops::{DataReply, FilePos, Ops, Ticket};
-use crate::state::CacheMode;
 use crate::state::invalidate::UrgentInval;
 use crate::util::lock;
 use common::fs::{Cred, InodeNo, ReqId};
-use common::msg::FsOp;
+use common::msg::{FsOp, Kernel};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -68,7 +67,7 @@ impl Ops {
             size,
             buffered: true,
         };
-        if self.cache_mode() == CacheMode::Fused {
+        if self.kernel == Kernel::OpenBsd {
             return self.read_to_end(read, self.interruptible_data(call, CallKind::PageRead, to));
         }
         let ops = self.clone();
@@ -140,7 +139,7 @@ impl Ops {
     fn must_drop_pages(&self, read: Read, len: usize) -> bool {
         let ino = read.at.ino;
         let mut state = lock(&self.state);
-        let has_pages = state.cache_mode == CacheMode::Kernel && !state.strict;
+        let has_pages = state.kernel == Kernel::Linux && !state.strict;
         let Some(inode) = state.inodes.get(ino).filter(|_| has_pages) else {
             return false;
         };

@@ -18,14 +18,13 @@
 use crate::ops::errno::errno;
 use crate::ops::request::{FALLBACK_TIMEOUT, unexpected_response};
 use crate::ops::{Locked, OnResume, Ops, Response, State, Ticket};
-use crate::state::CacheMode;
 use crate::state::byte_ranges::ByteRanges;
 use crate::state::inode::SizePush;
 use crate::state::invalidate::InodeInval;
 use crate::state::kernel_cache::PAGE;
 use crate::util::lock;
 use common::fs::{Cred, InodeNo};
-use common::msg::{FsOp, FsRep};
+use common::msg::{FsOp, FsRep, Kernel};
 use nix::errno::Errno;
 use std::time::{Duration, Instant};
 
@@ -45,7 +44,7 @@ impl State {
     /// Whether a handle of `ino` relies on the size that Linux caches, as seeks and mappings do even
     /// on a `strict` mount.  An SQLite index is private to the mount (locks/index.rs).
     fn uses_kernel_size(&mut self, ino: InodeNo) -> bool {
-        let is_cached = self.cache_mode == CacheMode::Kernel;
+        let is_cached = self.kernel == Kernel::Linux;
         is_cached && self.inodes.is_open(ino) && !self.is_sqlite_index(ino)
     }
 

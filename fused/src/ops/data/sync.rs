@@ -32,7 +32,7 @@ fn reply_or_report(failed: Option<Report>, result: Result<(), FsError>, reply: R
 
 impl State {
     fn close_error(&mut self, fh: Fh) -> Option<Report> {
-        self.handles.take_close_error(fh, self.cache_mode)
+        self.handles.take_close_error(fh, self.kernel)
     }
 }
 
@@ -111,9 +111,8 @@ impl Ops {
             ops.after_requested(ino, move |ops| {
                 let reply = reply.take();
                 let mut state = lock(&ops.state);
-                let mode = state.cache_mode;
                 if let Some(reply) = reply {
-                    let failed = state.handles.take_fsync_error(fh, mode);
+                    let failed = state.handles.take_fsync_error(fh, ops.kernel);
                     drop(state);
                     reply_or_report(failed, result, reply);
                 } else if result == Err(FsError::Io) {

@@ -36,14 +36,14 @@ use crate::ops::locks::Step;
 use crate::ops::request::unexpected_response;
 use crate::ops::{Completion, FilePos, Locked, Ops, Reply, Response, State, Wake};
 use crate::raftd::{RaftdChannel, SMALL_PAYLOAD_MAX};
+use crate::state::Outdated;
 use crate::state::handle::{Rollback, Unapplied};
-use crate::state::{CacheMode, Outdated};
 use crate::util::lock;
 use common::early_reply::{Returns, WriteFacts};
 use common::fs::{Cred, FILE_MAX, Fh, FsError, IO_MAX, InodeNo, KillPriv};
 use common::log_warnx;
 use common::mask::ByteMask;
-use common::msg::{FsOp, FsRep, FusedToRaftd};
+use common::msg::{FsOp, FsRep, FusedToRaftd, Kernel};
 use common::sys::file::O_DIRECT;
 use nix::errno::Errno;
 use std::ops::Range;
@@ -169,7 +169,7 @@ impl Ops {
         let FilePos { ino, offset, .. } = write.at;
         let len = write.data.len();
         let mut state = lock(&self.state);
-        if state.cache_mode == CacheMode::Kernel {
+        if state.kernel == Kernel::Linux {
             if let Some(cache) = state.inodes.kernel_cache(ino) {
                 if !cache.size_bounds.may_be(offset) {
                     write.flags &= !libc::O_APPEND;

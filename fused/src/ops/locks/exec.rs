@@ -19,12 +19,11 @@
 //! a file with that lock for writing.  The program runs even if the lock is refused or lost.
 
 use crate::ops::{Ops, Response};
-use crate::state::CacheMode;
 use crate::state::access::FMODE_EXEC;
 use crate::util::lock;
 use common::fs::{Cred, Fh, InodeNo};
 use common::lock::{EXEC_OWNER, LockKind, LockRange};
-use common::msg::FsOp;
+use common::msg::{FsOp, Kernel};
 
 impl Ops {
     /// If `fh` was opened by execve(2), as its `flags` show, takes the lock that keeps other mounts
@@ -37,7 +36,7 @@ impl Ops {
         flags: i32,
         then: impl FnOnce() + Send + 'static,
     ) {
-        let is_exec = flags & FMODE_EXEC != 0 && self.cache_mode() == CacheMode::Kernel;
+        let is_exec = flags & FMODE_EXEC != 0 && self.kernel == Kernel::Linux;
         if !is_exec || !self.shares_locks() || self.mount.snapshots.is_some() {
             return then();
         }

@@ -16,10 +16,10 @@
 
 use super::lookup::is_dot;
 use crate::ops::{Dentry, Ops, State};
-use crate::state::{CacheMode, Outdated};
+use crate::state::Outdated;
 use crate::util::lock;
 use common::fs::{InodeNo, ReqId};
-use common::msg::FsOp;
+use common::msg::{FsOp, Kernel};
 
 impl State {
     /// Caches a lookup result (None: no such name) for OpenBSD, unless it changed since `index`.
@@ -27,7 +27,7 @@ impl State {
         let Dentry { parent, name } = at;
         let stale = self.changes.name_changed_since(parent, name, index);
         let is_cacheable = !stale && self.may_cache_names(parent) && !is_dot(name);
-        if self.cache_mode == CacheMode::Fused && is_cacheable {
+        if self.kernel == Kernel::OpenBsd && is_cacheable {
             self.names.name_cache.put(parent, name, ino);
         }
     }
@@ -56,7 +56,7 @@ impl State {
         for (parent, name) in op.edit().names() {
             self.note_local_inode_change(parent, None, index);
             self.names.missing.remove(parent, name);
-            if self.cache_mode == CacheMode::Kernel {
+            if self.kernel == Kernel::Linux {
                 if let Some(before) = removes.then(|| self.names.target(parent, name)).flatten() {
                     self.note_local_inode_change(before, None, index);
                 }
@@ -95,7 +95,7 @@ impl Ops {
             state.inodes.clear_cache(ino, Outdated::Attrs);
             state.data.invalidate(ino);
         }
-        if state.cache_mode == CacheMode::Fused {
+        if state.kernel == Kernel::OpenBsd {
             let dir = lost.filter(|ino| state.names.open_parents.tree.contains(*ino));
             drop(state);
             if let Some(dir) = dir {
@@ -129,14 +129,14 @@ impl Ops {
         lost: Option<InodeNo>,
     ) {
         let mut state = lock(&self.state);
-        match state.cache_mode {
-            CacheMode::Fused => {
+        match state.kernel {
+            Kernel::OpenBsd => {
                 let cached = state.names.name_cache.take(parent, name).flatten();
                 let both = [cached, lost].into_iter().flatten();
                 both.for_each(|ino| state.inodes.clear_cache(ino, Outdated::Attrs));
                 state.inodes.clear_cache(parent, Outdated::Attrs);
             }
-            CacheMode::Kernel => {
+            Kernel::Linux => {
                 if let Some(ino) = state.names.target(parent, name) {
                     state.names.dentries.set_stale(parent, name, ino, true);
                 }

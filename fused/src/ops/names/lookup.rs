@@ -17,12 +17,12 @@
 use crate::ops::errno::{errno, lookup_errno};
 use crate::ops::request::attr_of;
 use crate::ops::{AsOf, AttrOut, Caller, Dentry, Ops, Reply, Ticket};
+use crate::state::SHORT_TTL;
 use crate::state::access::EXECUTE;
 use crate::state::ttl::Ttl;
-use crate::state::{CacheMode, SHORT_TTL};
 use crate::util::lock;
 use common::fs::{Attr, FsError, InodeNo, check_name};
-use common::msg::FsOp;
+use common::msg::{FsOp, Kernel};
 use nix::errno::Errno;
 use std::time::Instant;
 
@@ -76,7 +76,7 @@ impl Ops {
     /// their own paths.  All others are first checked for a revoked search permission in the
     /// directory.
     pub fn lookup(&self, caller: Caller, at: Dentry, reply: Reply<EntryOut>) {
-        let is_linux = self.cache_mode() == CacheMode::Kernel;
+        let is_linux = self.kernel == Kernel::Linux;
         if is_linux && is_dot(at.name) {
             return self.lookup_by_handle(caller, at, reply);
         }
@@ -294,7 +294,7 @@ impl Ops {
         let tree = &mut state.names.open_parents.tree;
         tree.note_forget(ino, pid, nlookup, known);
         if !known {
-            is_pinned |= state.cache_mode == CacheMode::Kernel && state.names.unpin(ino);
+            is_pinned |= state.kernel == Kernel::Linux && state.names.unpin(ino);
             state.names.note_forget(ino);
         }
         drop(state);

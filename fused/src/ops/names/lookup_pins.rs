@@ -20,11 +20,10 @@
 
 use super::Names;
 use crate::ops::{Locked, Ops, State};
-use crate::state::CacheMode;
 use crate::state::saved::{Fact, Saved};
 use crate::util::lock;
 use common::fs::InodeNo;
-use common::msg::FsOp;
+use common::msg::{FsOp, Kernel};
 
 /// A pin lasts for this many sweeps.  The space of a removed file is free only after that.
 const AGE_MAX: u32 = 10;
@@ -148,7 +147,7 @@ impl Ops {
     pub fn on_orphan(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
         state.handles.forget_file_error(ino);
-        if state.cache_mode == CacheMode::Fused || !state.inodes.is_known(ino) {
+        if state.kernel == Kernel::OpenBsd || !state.inodes.is_known(ino) {
             drop(state);
             self.send_oneway(FsOp::Release { ino });
         } else if state.inodes.is_dir(ino) {

@@ -16,10 +16,10 @@
 //! works without that process, but then cannot follow renamed directories or let the kernel keep names.
 
 use crate::ops::{Ops, State};
-use crate::state::CacheMode;
 use crate::util::{lock, spawn};
 use common::fs::InodeNo;
 use common::lookup::{PATH_LEN_MAX, Reach, UNANSWERED};
+use common::msg::Kernel;
 use common::sys::poll::{self, PollFlags};
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
@@ -171,7 +171,7 @@ impl Ops {
         else {
             return;
         };
-        if state.cache_mode == CacheMode::Fused {
+        if state.kernel == Kernel::OpenBsd {
             let timer = self.clone();
             spawn("parents", move || timer.run_parent_timer());
             return spawn("lookups", move || ops.read_lookup_acks(socket));

@@ -22,12 +22,11 @@ use crate::ops::errno::{RESTART, errno};
 use crate::ops::process_table::NOTICED;
 use crate::ops::request::attr_of;
 use crate::ops::{Caller, Dentry, OnResponse, Ops, Reply, Response, Ticket};
-use crate::state::CacheMode;
 use crate::state::access::{Access, WRITE, is_permitted};
 use crate::state::ttl::Ttl;
 use crate::util::lock;
 use common::fs::{Attr, FsError, InodeNo, S_IFMT, S_IFREG, SYMLINK_MAX, check_name};
-use common::msg::FsOp;
+use common::msg::{FsOp, Kernel};
 use nix::errno::Errno;
 use std::time::Instant;
 
@@ -86,7 +85,7 @@ impl Ops {
         let mut state = lock(&self.state);
         state.note_local_mutation(op, response.dirs, as_of.index);
         let linked = matches!(op, FsOp::Link { .. });
-        let counted = state.cache_mode == CacheMode::Kernel || !linked;
+        let counted = state.kernel == Kernel::Linux || !linked;
         drop(state);
         let mut entry = self.prepare_entry(pid, at, attr, as_of);
         if !counted {
@@ -109,7 +108,7 @@ impl Ops {
 
     pub fn mknod(&self, caller: Caller, at: Dentry, mode: Mode, rdev: u32, reply: Reply<EntryOut>) {
         let (mode, umask) = mode;
-        let is_openbsd = self.cache_mode() == CacheMode::Fused;
+        let is_openbsd = self.kernel == Kernel::OpenBsd;
         // OpenBSD creates regular files with MKNOD and then sends OPEN.  Do both in one request.
         if mode & S_IFMT == S_IFREG && is_openbsd {
             let pid = caller.pid;
@@ -289,8 +288,7 @@ impl Ops {
             exchange: flags & RENAME_EXCHANGE != 0,
             whiteout: flags & RENAME_WHITEOUT != 0,
         };
-        if from.parent == to.parent || caller.cred.uid == 0 || self.cache_mode() != CacheMode::Fused
-        {
+        if from.parent == to.parent || caller.cred.uid == 0 || self.kernel == Kernel::Linux {
             return self.remove_entry(caller, op, reply);
         }
         // A directory's ".." changes, for which OpenBSD does not check write permission.
@@ -348,7 +346,7 @@ impl Ops {
             let result = ops.retry_stale_once(pid, response.result.map(drop), Errno::ENOENT);
             reply(result.map_err(|e| match (e, &done) {
                 // OpenBSD leaves the type check to the file system; its unlink(2) gives EPERM.
-                (Errno::EISDIR, FsOp::Unlink { .. }) if ops.cache_mode() == CacheMode::Fused => {
+                (Errno::EISDIR, FsOp::Unlink { .. }) if ops.kernel == Kernel::OpenBsd => {
                     Errno::EPERM
                 }
                 (e, _) => e,

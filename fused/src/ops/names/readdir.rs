@@ -18,12 +18,11 @@ use super::lookup::is_dot;
 use crate::ops::errno::errno;
 use crate::ops::request::unexpected_response;
 use crate::ops::{AsOf, Caller, Dentry, FilePos, Ops, Reply, Ticket};
-use crate::state::CacheMode;
 use crate::state::access::READ;
 use crate::state::ttl::Ttl;
 use crate::util::lock;
 use common::fs::{Cookie, Cred, Dirent, Fh, InodeNo};
-use common::msg::{FsOp, FsRep};
+use common::msg::{FsOp, FsRep, Kernel};
 
 /// The size of an entry without its name, in READDIR and in READDIRPLUS.
 const DIRENT_SIZE: usize = 24;
@@ -90,7 +89,7 @@ impl Ops {
         let fh = at.fh;
         let after = Cookie(at.offset);
         let mut state = lock(&self.state);
-        if state.cache_mode == CacheMode::Kernel {
+        if state.kernel == Kernel::Linux {
             state.inodes.get_or_new(ino).listed = true;
         }
         let accessed = state.take_atime_due(&self.mount, ino);
@@ -139,7 +138,7 @@ impl Ops {
         let header_size = if plus { DIRENTPLUS_SIZE } else { DIRENT_SIZE };
         let mut left = size;
         let mut state = lock(&self.state);
-        let header_size = header_size + usize::from(state.cache_mode == CacheMode::Fused);
+        let header_size = header_size + usize::from(state.kernel == Kernel::OpenBsd);
         let mut listed = Vec::with_capacity(entries.len());
         for mut dirent in entries {
             let cost = (header_size + dirent.name.len()).next_multiple_of(8);

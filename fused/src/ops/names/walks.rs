@@ -23,9 +23,9 @@
 
 use crate::ops::errno::errno;
 use crate::ops::{Ops, State};
-use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{FsError, InodeNo};
+use common::msg::Kernel;
 use nix::errno::Errno;
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -141,8 +141,7 @@ impl Ops {
     ) -> Result<T, Errno> {
         let state = &mut *lock(&self.state);
         let walks = &mut state.names.walks;
-        let may_retry =
-            !walks.retrying.remove(&pid) && pid != 0 && state.cache_mode == CacheMode::Kernel;
+        let may_retry = !walks.retrying.remove(&pid) && pid != 0 && state.kernel == Kernel::Linux;
         result.map_err(|e| match e {
             FsError::Stale if may_retry => {
                 walks.note_retry(pid);
@@ -166,14 +165,14 @@ impl Ops {
         }) {
             return Ok(());
         }
-        match state.cache_mode {
+        match state.kernel {
             _ if !walk.is_unverified(Instant::now()) => Ok(()),
             _ if !state.waits_for_quorum(&self.mount) => Err(error),
-            CacheMode::Kernel => {
+            Kernel::Linux => {
                 state.names.gates.moves.note_retry(pid);
                 Err(walk.error.unwrap_or(Errno::ESTALE))
             }
-            CacheMode::Fused => Err(Errno::EIO),
+            Kernel::OpenBsd => Err(Errno::EIO),
         }
     }
 }

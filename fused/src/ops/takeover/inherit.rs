@@ -23,6 +23,7 @@ use crate::util::{boottime, lock};
 use common::fs::{Fh, FsError, InodeNo};
 use common::lock::LockRange;
 use common::log_warnx;
+use common::msg::Kernel;
 use common::sys::holder::{self, Holder};
 use nix::errno::Errno;
 use std::collections::BTreeMap;
@@ -54,7 +55,8 @@ struct DependentFacts {
 impl DependentFacts {
     /// Adds these facts to `state`, which must have all inodes and handles.  A write that was
     /// acknowledged and not applied becomes an error of its file.
-    fn restore(mut self, state: &mut State, kernel_caches: bool) {
+    fn restore(mut self, state: &mut State) {
+        let kernel_caches = state.kernel == Kernel::Linux;
         for (ino, access, is_old) in self.permissions {
             match state.inodes.get(ino) {
                 Some(inode) if is_old => inode.kernel_cache.add_old_access(ino, access),
@@ -128,10 +130,10 @@ impl DependentFacts {
 }
 
 impl Ops {
-    /// Rebuilds this mount's state from the facts that the previous fused has saved.
-    /// `kernel_caches` is true on Linux.  Facts come in any order, so those that refer to a handle
-    /// or inode are collected and applied afterwards.
-    pub fn take_over(&self, inheritance: &Inheritance, kernel_caches: bool) -> io::Result<()> {
+    /// Rebuilds this mount's state from the facts that the previous fused has saved.  Facts come in
+    /// any order, so those that refer to a handle or inode are collected and applied afterwards.
+    pub fn take_over(&self, inheritance: &Inheritance) -> io::Result<()> {
+        let kernel_caches = self.kernel == Kernel::Linux;
         let mut state = lock(&self.state);
         state.takeover.has_reconnected = true;
         self.invalidations.note_root_attrs();
@@ -212,7 +214,7 @@ impl Ops {
             }
         }
         let count = later.unapplied.len();
-        later.restore(&mut state, kernel_caches);
+        later.restore(&mut state);
         if count > 0 {
             let point = self.mount.point.display();
             log_warnx!("mount {point}: {count} acknowledged writes: possibly lost with fused");

@@ -29,9 +29,9 @@
 //! fsync fails until it is closed.
 
 use super::Handles;
-use crate::state::CacheMode;
 use crate::state::saved::{Fact, Saved};
 use common::fs::{Fh, FsError, InodeNo};
+use common::msg::Kernel;
 
 /// A write error on its way to the kernel.  Keep it until the reply is written: if this process
 /// dies before that, its successor reports the error.
@@ -167,7 +167,7 @@ impl Handles {
     }
 
     /// Takes the error for an FSYNC of `fh`.  The EIO of `lost_lock` is never cleared.
-    pub fn take_fsync_error(&mut self, fh: Fh, mode: CacheMode) -> Option<Report> {
+    pub fn take_fsync_error(&mut self, fh: Fh, kernel: Kernel) -> Option<Report> {
         let handle = self.table.get_mut(&fh)?;
         let stored = handle.errors.for_fsync.as_ref().map(|it| it.error);
         let report = Report::new(fh, handle.lost_lock.then_some(FsError::Io).or(stored)?);
@@ -175,7 +175,7 @@ impl Handles {
         handle.errors.own = None;
         handle.errors.for_unlock = None;
         handle.save(fh);
-        if mode == CacheMode::Kernel {
+        if kernel == Kernel::Linux {
             handle.errors.for_fsync = None;
         }
         Some(report)
@@ -183,11 +183,11 @@ impl Handles {
 
     /// The error for a FLUSH of `fh`.  On Linux it is not cleared: every close of a duplicated
     /// descriptor sends FLUSH, also in a child process that would ignore the error.
-    pub fn take_close_error(&mut self, fh: Fh, mode: CacheMode) -> Option<Report> {
+    pub fn take_close_error(&mut self, fh: Fh, kernel: Kernel) -> Option<Report> {
         let handle = self.table.get_mut(&fh)?;
         let error = handle.lost_lock.then_some(FsError::Io);
         let report = Report::new(fh, error.or(handle.errors.own)?);
-        if mode == CacheMode::Fused {
+        if kernel == Kernel::OpenBsd {
             handle.errors.own = None;
             handle.save(fh);
         }
@@ -244,12 +244,12 @@ mod tests {
     }
 
     fn fsync(handles: &mut Handles, fh: Fh) -> Option<FsError> {
-        let report = handles.take_fsync_error(fh, CacheMode::Kernel);
+        let report = handles.take_fsync_error(fh, Kernel::Linux);
         report.map(|report| report.error)
     }
 
     fn close(handles: &mut Handles, fh: Fh) -> Option<FsError> {
-        let report = handles.take_close_error(fh, CacheMode::Kernel);
+        let report = handles.take_close_error(fh, Kernel::Linux);
         report.map(|report| report.error)
     }
 
@@ -315,11 +315,11 @@ mod tests {
         let shared = open(handles, A, true);
         handles.fail(A, Some(shared), FsError::Io);
         for _ in 0..2 {
-            assert!(handles.take_fsync_error(shared, CacheMode::Fused).is_some());
+            assert!(handles.take_fsync_error(shared, Kernel::OpenBsd).is_some());
         }
         handles.close(shared);
         let later = open(handles, A, true);
-        assert!(handles.take_fsync_error(later, CacheMode::Fused).is_none());
+        assert!(handles.take_fsync_error(later, Kernel::OpenBsd).is_none());
     }
 
     #[test]

@@ -18,10 +18,10 @@ use super::dentry_table::{CachedDentry, Name};
 use crate::ops::names::lookup::is_dot;
 use crate::ops::{AsOf, Dentry, Ops, State};
 use crate::state::ttl::Ttl;
-use crate::state::{CacheMode, SHORT_TTL, TTL};
+use crate::state::{SHORT_TTL, TTL};
 use crate::util::lock;
 use common::fs::{Attr, InodeNo};
-use common::msg::FsOp;
+use common::msg::{FsOp, Kernel};
 use std::sync::atomic::Ordering;
 
 impl Ops {
@@ -41,7 +41,7 @@ impl Ops {
         AsOf { index, cache }: AsOf,
     ) -> Ttl {
         let Dentry { parent, name } = at;
-        if state.cache_mode == CacheMode::Fused || is_dot(name) {
+        if state.kernel == Kernel::OpenBsd || is_dot(name) {
             return Ttl::ZERO;
         }
         let changed = state.changes.name_changed_since(parent, name, index);

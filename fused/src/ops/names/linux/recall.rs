@@ -17,11 +17,11 @@
 //! fstat(2) passes no gate, so the attributes of open files are closed with them.
 
 use crate::ops::{Ops, State, Ticket};
+use crate::state::TTL;
 use crate::state::ttl::Ttl;
-use crate::state::{CacheMode, TTL};
 use crate::util::{lock, spawn, wait, wait_timeout};
 use common::fs::InodeNo;
-use common::msg::{CacheGrant, FusedToRaftd};
+use common::msg::{CacheGrant, FusedToRaftd, Kernel};
 use common::timing::GATE_MARGIN;
 use std::ops::Range;
 use std::sync::Arc;
@@ -72,7 +72,7 @@ impl Ops {
     pub(in crate::ops) fn on_cache_lease(&self, until: Duration) {
         let state = &mut *lock(&self.state);
         let gates = &mut state.names.gates;
-        let is_linux = state.cache_mode == CacheMode::Kernel;
+        let is_linux = state.kernel == Kernel::Linux;
         gates.is_enabled = is_linux;
         gates.lease = Ttl::until(until);
         let has_lease = gates.has_lease();
@@ -187,7 +187,7 @@ impl Ops {
             state.add_stale_file(file);
             closed.push(file);
         }
-        let is_linux = state.cache_mode == CacheMode::Kernel;
+        let is_linux = state.kernel == Kernel::Linux;
         for range in contents.iter().filter(|range| !range.is_empty()) {
             let range = InodeNo(range.start)..InodeNo(range.end);
             for file in state.inodes.end_content_grants(range) {

@@ -20,11 +20,10 @@ use super::open_parents::{Getattr, TICK};
 use crate::ops::names::lookup_process::receive;
 use crate::ops::request::attr_of;
 use crate::ops::{AttrOut, Locked, Ops, Reply, State, Ticket};
-use crate::state::CacheMode;
 use crate::util::{lock, wait_timeout};
 use common::fs::{Attr, Cred, InodeNo};
 use common::lookup::dirs::BEGUN;
-use common::msg::{FsOp, Hang};
+use common::msg::{FsOp, Hang, Kernel};
 use common::{fatalx, log_warnx};
 use nix::errno::Errno;
 use std::fs::File;
@@ -171,7 +170,7 @@ impl Ops {
             return;
         }
         let mut state = lock(&self.state);
-        if state.cache_mode == CacheMode::Kernel {
+        if state.kernel == Kernel::Linux {
             return;
         }
         let tree = &mut state.names.open_parents.tree;
@@ -225,7 +224,7 @@ impl Ops {
             return;
         };
         let state = lock(&self.state);
-        if state.cache_mode == CacheMode::Kernel || parent == new_parent {
+        if state.kernel == Kernel::Linux || parent == new_parent {
             return;
         }
         let known = state.names.name_cache.get(parent, name);
