@@ -18,6 +18,7 @@ use super::slot::Slot;
 use super::{Parent, Stop};
 use common::conf::Mount;
 use common::msg::ParentToRaftd;
+use common::sys::mount::KERNEL;
 use common::sys::notifier::Notifier;
 
 impl Parent {
@@ -68,6 +69,7 @@ impl Parent {
                 let msg = ParentToRaftd::SocketIpc {
                     mount,
                     key,
+                    kernel: KERNEL,
                     channel,
                 };
                 self.raftd.send(msg, Some(socket));

@@ -47,6 +47,7 @@ pub enum ParentToRaftd {
     SocketIpc {
         mount: MountId,
         key: MountKey,
+        kernel: Kernel,
         channel: ChannelKind,
     },
     /// The memory in which raftd keeps its journal, for the next raftd.  Sent before Startup.  [fd]

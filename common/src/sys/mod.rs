@@ -19,7 +19,6 @@
 //!
 //! | file                       | what differs                               |
 //! | -------------------------- | ------------------------------------------ |
-//! | raftd/src/mount/write.rs   | whether the kernel checks ownership        |
 //! | regress/dfsd/dir.rs        | umount(8), and how file flags are cleared  |
 //! | regress/fused/append.rs    | whether the kernel passes O_APPEND on      |
 //! | regress/fused/malformed.rs | whether fuser decodes LSEEK                |

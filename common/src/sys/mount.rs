@@ -65,9 +65,6 @@ pub fn blocks_lookups() -> bool {
 /// needed.  See fused/src/ops/names/openbsd/open_parents.rs.
 pub const LOSES_PARENTS: bool = cfg!(target_os = "openbsd");
 
-/// Whether the kernel caches the names and attributes of a FUSE mount.
-pub const CACHES_NAMES: bool = cfg!(target_os = "linux");
-
 /// Whether the kernel tells a FUSE server that a write is the writeback of a mapping.
 pub const MARKS_WRITEBACK: bool = cfg!(target_os = "linux");
 

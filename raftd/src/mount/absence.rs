@@ -69,7 +69,7 @@ impl Mounts {
         let may_release = self.live.lock().is_empty() && *self.quorum.borrow();
         if let Some(session) = self.proposer.session().filter(|_| may_release) {
             self.absence.is_stopping.store(true, Ordering::SeqCst);
-            for client in self.all().iter().filter(|client| client.is_dfsctl()) {
+            for client in self.all().iter().filter(|client| client.kind.is_dfsctl()) {
                 client.interrupt_dfsctl();
             }
             let commit = self.proposer.commit(Op::Absent { session }, STOP_TIMEOUT);

@@ -46,7 +46,9 @@ impl Client {
         channel: ChannelKind,
     ) {
         let max = || match channel {
-            ChannelKind::Bulk if self.is_dfsctl() || !self.mounts.proposer.pacer.is_pacing() => {
+            ChannelKind::Bulk
+                if self.kind.is_dfsctl() || !self.mounts.proposer.pacer.is_pacing() =>
+            {
                 BACKLOG_MAX
             }
             ChannelKind::Bulk | ChannelKind::Control => 4 * BACKLOG_MAX,

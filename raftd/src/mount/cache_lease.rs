@@ -24,7 +24,6 @@ use crate::fs::inode_set::InodeSet;
 use crate::raft::read_lease::{HeldLease, Release, now};
 use common::fs::{Attr, FsError, InodeNo, ReqId};
 use common::msg::{CacheGrant, FsOp, FsRep, RaftdToFused};
-use common::sys::mount::CACHES_NAMES;
 use common::timing::CONTACT_CHECK;
 use futures_util::future::{FutureExt, join};
 use std::future::Future;
@@ -51,7 +50,7 @@ impl Client {
     }
 
     pub(super) fn takes_grants(&self) -> bool {
-        !(self.conf.dirty || self.conf.strict || self.is_dfsctl())
+        !(self.conf.dirty || self.conf.strict || self.kind.is_dfsctl())
     }
 
     /// Awaits a read barrier, but fails once the quorum is lost: fused can then do without it.
@@ -253,7 +252,7 @@ impl Client {
         };
         let global = |ino| if ino == InodeNo::ROOT { root } else { ino };
         let inodes = Vec::from_iter(attrs.iter().map(|attr| global(attr.ino)));
-        let dir = dir.filter(|_| CACHES_NAMES).map(global);
+        let dir = dir.filter(|_| self.kind.caches_names()).map(global);
         let gate = match result {
             Ok(FsRep::Attr(attr)) if attr.is_dir() => Some(attr.ino),
             _ => None,

@@ -43,12 +43,12 @@ impl Client {
         self.readers.fetch_add(1, Ordering::SeqCst);
         let started = spawn_thread(&format!("{kind:?}"), move || {
             let _inside = runtime.enter();
-            if kind == ChannelKind::Bulk && !self.is_dfsctl() {
+            if kind == ChannelKind::Bulk && !self.kind.is_dfsctl() {
                 self.resume();
             }
             match self.serve(kind, &mut reader) {
                 // A dfsctl may be interrupted at any time.
-                Err(e) if self.is_dfsctl() => log_debug!("dfsctl: {e}"),
+                Err(e) if self.kind.is_dfsctl() => log_debug!("dfsctl: {e}"),
                 // fused was killed.
                 Err(ImsgError::Truncated) => {}
                 Err(e) => log_warnx!("mount {}: {e}", self.conf.point.display()),
@@ -69,14 +69,15 @@ impl Client {
     /// this thread also times the short delay in which small writes are collected into a batch.
     fn serve(self: &Arc<Self>, channel: ChannelKind, reader: &mut Reader) -> Result<(), ImsgError> {
         // Without the repeated requests, later ones would be out of order.
-        if channel == ChannelKind::Bulk && !self.is_dfsctl() && !self.is_ready() {
+        if channel == ChannelKind::Bulk && !self.kind.is_dfsctl() && !self.is_ready() {
             return Ok(());
         }
         // On other channels, and under a write delegation, requests often block this thread.  If
         // one does so here, the tick of the sending task ends the delay.
-        let may_time = channel == ChannelKind::Control && !self.is_dfsctl() && !self.conf.ahead;
+        let may_time =
+            channel == ChannelKind::Control && !self.kind.is_dfsctl() && !self.conf.ahead;
         let mut timer = None;
-        let first_new = self.is_dfsctl().then(|| self.next_ino());
+        let first_new = self.kind.is_dfsctl().then(|| self.next_ino());
         loop {
             while let Some(imsg) = reader.get()? {
                 if let Some(first_new) = first_new.filter(|_| self.starts_batch(&imsg.msg)) {
@@ -108,7 +109,7 @@ impl Client {
 
     /// Passes one message from fused or dfsctl, which arrived on `channel`, to its handler.
     fn dispatch(self: &Arc<Self>, imsg: Imsg<FusedToRaftd>, channel: ChannelKind) {
-        if self.is_dfsctl() {
+        if self.kind.is_dfsctl() {
             self.load.pid.store(imsg.pid, Ordering::Relaxed);
         }
         let receive = |id, cred: Cred, op, sent: Option<_>| {
@@ -177,7 +178,7 @@ impl Client {
     /// Whether fused may read backing files itself.  The mount options `strict` (a read barrier for
     /// each read) and `maxage` (a limit on staleness) need raftd to check every read.
     pub(super) fn reads_directly(&self) -> bool {
-        !self.conf.strict && self.conf.maxage.is_none() && !self.is_dfsctl()
+        !self.conf.strict && self.conf.maxage.is_none() && !self.kind.is_dfsctl()
     }
 
     /// Maps a global inode number to the mount's.  None for the global root on a subtree mount.
@@ -284,7 +285,7 @@ impl Client {
             _ => None,
         };
         let getattr = |dir: &InodeNo| self.getattr_global(*dir).ok();
-        let dirs = if result.is_ok() && !self.conf.strict && !self.is_dfsctl() {
+        let dirs = if result.is_ok() && !self.conf.strict && !self.kind.is_dfsctl() {
             dirs.iter().filter_map(getattr).collect()
         } else {
             Vec::new()

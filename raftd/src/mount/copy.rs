@@ -139,7 +139,7 @@ impl Client {
                     .await;
                 start = end;
                 request.deadline = Instant::now() + self.conf.timeout;
-                let progress = if self.is_dfsctl() {
+                let progress = if self.kind.is_dfsctl() {
                     RaftdToFused::Accepted { id, attr: None }
                 } else {
                     RaftdToFused::Progress { id }

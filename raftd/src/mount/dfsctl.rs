@@ -26,8 +26,9 @@
 //! all that dfsctl has sent at once.  Other nodes keep their caches of the remaining older inodes.
 
 use super::channel::{Channel, Reader};
+use super::kind::ClientKind;
 use super::request::wait;
-use super::{Client, FsResult, Mounts, Peer};
+use super::{Client, FsResult, Mounts};
 use crate::env::task::spawn;
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
@@ -77,7 +78,8 @@ impl Mounts {
         let number = self.next_client_id.fetch_add(1, Ordering::Relaxed);
         let mut conf = Mount::new(MountId(FIRST_ID | number as u32), "dfsctl".into());
         conf.noatime = true;
-        let client = self.add_client(conf, [channel.clone(), channel], Peer::Dfsctl(slot));
+        let kind = ClientKind::Dfsctl { _slot: slot };
+        let client = self.add_client(conf, [channel.clone(), channel], kind);
         // `report_stop` sets this before it reads the table, so one of the two sees the other.
         if self.absence.is_stopping.load(Ordering::SeqCst) {
             client.interrupt_dfsctl();
@@ -104,10 +106,6 @@ impl Mounts {
 }
 
 impl Client {
-    pub(super) fn is_dfsctl(&self) -> bool {
-        self.slot.is_some()
-    }
-
     /// Closes the connection, and refuses the mutations that this dfsctl has sent and that are not
     /// proposed yet.  One of those would end the absence of a stopping node.
     pub(super) fn interrupt_dfsctl(&self) {
@@ -167,7 +165,7 @@ impl Client {
     /// Converts Stage or Transaction to a log operation.  Only dfsctl may send them, because their
     /// paths would let a fused leave its subtree.
     pub(super) fn to_transaction_op(&self, op: FsOp) -> FsResult<Op> {
-        if !self.is_dfsctl() {
+        if !self.kind.is_dfsctl() {
             return Err(FsError::NoPermission);
         }
         match op {

@@ -78,7 +78,7 @@ impl Mounts {
         if join_all(drained).await.contains(&false) {
             return false;
         }
-        for dfsctl in self.all().iter().filter(|client| client.is_dfsctl()) {
+        for dfsctl in self.all().iter().filter(|client| client.kind.is_dfsctl()) {
             dfsctl.drain_dfsctl(began).await;
         }
         for finished in self.ending_connections() {

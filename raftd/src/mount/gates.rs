@@ -30,7 +30,6 @@ use crate::util::{Mutex, MutexGuard};
 use common::fs::InodeNo;
 use common::log_debug;
 use common::msg::{CacheGrant, RaftdToFused};
-use common::sys::mount::CACHES_NAMES;
 use common::sys::notifier::Notifier;
 use common::timing::{GATE_MARGIN, KERNEL_SLACK};
 use futures_util::FutureExt;
@@ -126,7 +125,7 @@ impl Client {
         gates.has_ended = true;
         let mut ttls_end = gates.short_ttls_end;
         // On OpenBSD, fused serves its own cache until it notices the end of the connection.
-        if !CACHES_NAMES {
+        if !self.kind.caches_names() {
             ttls_end = ttls_end.max(gates.lease_end);
         }
         drop(gates);

@@ -26,7 +26,7 @@ impl Client {
     /// Sets the group of the inode that `op` creates, if any.  Clears the set-group-ID bit of a file
     /// that inherits a group other than the caller's, unless the kernel has seen to that.  fused
     /// sends a supplementary group as the caller's where that matters.
-    pub(super) fn choose_group(&self, op: &mut Op, kernel_checks: bool) {
+    pub(super) fn choose_group(&self, op: &mut Op) {
         let (parent, cred, mode) = match op {
             Op::Create {
                 parent, cred, mode, ..
@@ -47,7 +47,7 @@ impl Client {
             op => return debug_assert!(op.edit().created().is_none(), "no group chosen"),
         };
         let sgid_mode = mode.filter(|mode| **mode & S_ISGID != 0 && cred.uid != 0);
-        if !self.conf.grpid && (kernel_checks || sgid_mode.is_none()) {
+        if !self.conf.grpid && (self.kind.kernel_checks() || sgid_mode.is_none()) {
             return;
         }
         // If the directory is gone, apply reports that.

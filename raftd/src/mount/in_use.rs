@@ -34,7 +34,7 @@ impl Client {
         paths: &[TreePath],
         deadline: Instant,
     ) -> FsResult {
-        if !self.is_dfsctl() {
+        if !self.kind.is_dfsctl() {
             return Err(FsError::NoPermission);
         }
         let bytes: usize = paths.iter().map(|path| path.0.len()).sum();

@@ -23,7 +23,6 @@ use crate::raft::proposer::ClientId;
 use crate::store::state_machine::Applied;
 use common::conf::MountId;
 use common::msg::RaftdToFused;
-use common::sys::mount::CACHES_NAMES;
 use common::{log_info, log_warnx};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -248,7 +247,7 @@ impl Client {
                 self.root.store(0, Ordering::SeqCst);
                 self.push(&RaftdToFused::InvalAll { index });
             }
-            Change::Orphan { ino } if CACHES_NAMES => {
+            Change::Orphan { ino } if self.kind.caches_names() => {
                 if let Some(local) = known(*ino) {
                     self.add_handle(*ino);
                     self.control.queue(&RaftdToFused::Orphan { ino: local });

@@ -141,7 +141,7 @@ impl Client {
     /// Ends a detached client whose backlog is empty.  A dfsctl loses its locks.  A fused is marked
     /// as finished after the mount's previous connection, which lets the next one begin.
     pub(super) async fn finish_connection(&self) {
-        if self.key.is_none() {
+        if self.kind.is_dfsctl() {
             return self.mounts.locks.unregister(self.locker);
         }
         let predecessor = self.predecessor.lock().clone();

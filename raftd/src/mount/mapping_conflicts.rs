@@ -108,7 +108,7 @@ impl Mounts {
         let writer = if writeback.node == self.store.identity().node {
             let journal = self.proposer.journal();
             let is_from = |key| journal.is_from(key, origin.session, origin.seq) == Some(true);
-            match clients.iter().find(|it| it.key.is_some_and(is_from)) {
+            match clients.iter().find(|it| it.kind.key().is_some_and(is_from)) {
                 Some(client) => client.as_writer(),
                 None => return,
             }

@@ -25,6 +25,7 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `channel`, `client` | the sockets to one fused; dispatch, replies, inode numbers |
+//! | `kind` | what differs between Linux, OpenBSD and dfsctl as clients |
 //! | `session`, `live`, `resume` | what survives a restart of raftd or fused |
 //! | `subtree` | the directory that a mount shows |
 //! | `volume` | the mount of a service |
@@ -79,6 +80,7 @@ mod group;
 mod guard_recalls;
 mod in_use;
 mod invalidate;
+mod kind;
 mod known;
 mod latency;
 mod live;
@@ -131,9 +133,10 @@ use common::conf::{Mount, MountId};
 use common::ctl::{CtlMount, MountState};
 use common::fs::{FsError, InodeNo, MountRoot, ReqId};
 use common::load::Meter;
-use common::msg::{ChannelKind, FsRep, MountKey, RaftdToFused};
+use common::msg::{ChannelKind, FsRep, Kernel, MountKey, RaftdToFused};
 use common::sys::notifier::Notifier;
 use file_handle::SubtreeFiles;
+use kind::ClientKind;
 use known::KnownInodes;
 use latency::LatencyQueries;
 pub use latency::MountStats;
@@ -148,7 +151,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
+use tokio::sync::{Notify, watch};
 use waiting::Unanswered;
 use write::Mutation;
 
@@ -212,18 +215,11 @@ pub struct DirtyReads {
     pub uncertain: Uncertain,
 }
 
-/// What is at the other end of a connection.
-enum Peer {
-    Fused(MountKey),
-    Dfsctl(OwnedSemaphorePermit),
-}
-
 /// One connection of a fused process, which serves one mount; or one dfsctl.
 pub struct Client {
     mounts: Arc<Mounts>,
     id: ClientId,
-    /// None for a dfsctl.
-    key: Option<MountKey>,
+    kind: ClientKind,
     resumption: Resumption,
     /// This node has caught up, and serves the connection.
     ready: watch::Receiver<bool>,
@@ -240,8 +236,6 @@ pub struct Client {
     pub conf: Mount,
     /// For the volume of a service: its number, from the first mutation on.
     service: OnceLock<ServiceNo>,
-    /// For a dfsctl: counts it against their limit.
-    slot: Option<OwnedSemaphorePermit>,
     control: Arc<Channel>,
     bulk: Arc<Channel>,
     /// The inode number of the mount's root directory; 0 while that is not known.
@@ -370,7 +364,11 @@ impl Mounts {
     /// The clients that serve a kernel, and so have caches.
     fn kernel_clients(&self) -> Vec<Arc<Client>> {
         let table = self.table.read();
-        table.values().filter(|c| !c.is_dfsctl()).cloned().collect()
+        table
+            .values()
+            .filter(|c| !c.kind.is_dfsctl())
+            .cloned()
+            .collect()
     }
 
     /// Answers a peer that paces its writes, once entry `index` is applied.  This node has readers
@@ -399,6 +397,7 @@ impl Mounts {
         self: &Arc<Self>,
         conf: Mount,
         key: MountKey,
+        kernel: Kernel,
         [control, bulk]: [OwnedFd; 2],
         notifier: Option<Notifier>,
     ) -> io::Result<()> {
@@ -407,7 +406,7 @@ impl Mounts {
         }
         let (control, control_reader) = Channel::new(control);
         let (bulk, bulk_reader) = Channel::new(bulk);
-        let client = self.add_client(conf, [control, bulk], Peer::Fused(key));
+        let client = self.add_client(conf, [control, bulk], ClientKind::Fused(key, kernel));
         client.gates.set_notifier(notifier);
         if client.conf.dirty {
             self.absence.must_report.notify_one();
@@ -429,23 +428,21 @@ impl Mounts {
         self: &Arc<Self>,
         conf: Mount,
         [control, bulk]: [Arc<Channel>; 2],
-        peer: Peer,
+        kind: ClientKind,
     ) -> Arc<Client> {
         let id = conf.id;
         let resumption = Resumption::default();
-        let (key, slot, ready) = match peer {
-            Peer::Fused(key) => (Some(key), None, resumption.ready.subscribe()),
-            Peer::Dfsctl(slot) => (None, Some(slot), self.recovered.clone()),
+        let key = kind.key();
+        let (ready, known) = match kind {
+            ClientKind::Fused(..) => (resumption.ready.subscribe(), KnownInodes::default()),
+            ClientKind::Dfsctl { .. } => (self.recovered.clone(), KnownInodes::all()),
         };
-        let (root, known) = match slot {
-            Some(_) => (InodeNo::ROOT.0, KnownInodes::all()),
-            None if conf.snapshots.is_some() => (InodeNo::ROOT.0, KnownInodes::default()),
-            None => (0, KnownInodes::default()),
-        };
+        let has_root = kind.is_dfsctl() || conf.snapshots.is_some();
+        let root = if has_root { InodeNo::ROOT.0 } else { 0 };
         let client_id = ClientId(self.next_client_id.fetch_add(1, Ordering::Relaxed));
         let client = Arc::new_cyclic(|client: &Weak<Client>| Client {
             mounts: self.clone(),
-            key,
+            kind,
             resumption,
             ready,
             readers: AtomicUsize::new(0),
@@ -465,7 +462,6 @@ impl Mounts {
             lock_order: tokio::sync::Mutex::default(),
             conf,
             service: OnceLock::new(),
-            slot,
             control,
             bulk,
             root: AtomicU64::new(root),
@@ -515,7 +511,7 @@ impl Mounts {
     fn detach(self: &Arc<Self>, client: &Arc<Client>) {
         client.shutdown();
         // A dfsctl that has gone was killed, perhaps because it had lost a lock.
-        if client.is_dfsctl() {
+        if client.kind.is_dfsctl() {
             client.finished.send_replace(true);
         }
         self.table.write().retain(|_, c| !Arc::ptr_eq(c, client));

@@ -353,7 +353,7 @@ impl Client {
     /// The space within the quota of `ino`; if it has none, within that of the mount's root.
     pub(super) fn statfs(&self, ino: InodeNo) -> FsResult {
         // A restore checks the quotas separately: removed files leave those, but not the disk.
-        if self.is_dfsctl() {
+        if self.kind.is_dfsctl() {
             let sup = superblock::load(&self.mounts.view()).map_err(fs_error)?;
             return Ok(FsRep::Statfs(quota::disk_statfs(&sup)));
         }

@@ -185,7 +185,7 @@ impl Client {
     pub(super) fn route(self: &Arc<Self>, request: Request, deadline: Instant) {
         let id = request.id;
         match request.op {
-            FsOp::Fsync { .. } if self.is_dfsctl() => self.mutate(request, deadline),
+            FsOp::Fsync { .. } if self.kind.is_dfsctl() => self.mutate(request, deadline),
             FsOp::WaitPending { ino } | FsOp::Close { ino } | FsOp::Fsync { ino } => {
                 self.serve_sync(id, ino, &request.op, deadline);
             }

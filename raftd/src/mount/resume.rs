@@ -83,7 +83,7 @@ impl Client {
     /// Identifies request `id` across the connections of this mount, so that a repeated request is
     /// recognized.  None for a dfsctl, which repeats nothing.
     pub(super) fn request_key(&self, id: ReqId) -> Option<RequestKey> {
-        self.key.map(|key| (key, id))
+        self.kind.key().map(|key| (key, id))
     }
 
     /// Whether this node has caught up with the cluster and serves this connection.
@@ -99,7 +99,7 @@ impl Client {
 
     /// Whether this is a fused that has not yet finished listing what its mount still relies on.
     pub(super) fn is_accepting_claims(&self) -> bool {
-        self.key.is_some() && !*self.resumption.has_all.borrow()
+        !self.kind.is_dfsctl() && !*self.resumption.has_all.borrow()
     }
 
     /// Records what the mount has kept from its previous connection: its root, cached and open

@@ -32,13 +32,13 @@ impl Client {
             .live
             .lock()
             .keys()
-            .any(|key| Some(*key) != self.key)
+            .any(|key| Some(*key) != self.kind.key())
     }
 
     /// The inodes that `op` changes, and the numbers of those that it may create.  Both are empty
     /// without a sibling.  dfsctl awaits the invalidations of its changes instead (dfsctl.rs).
     pub(super) fn changed_for_siblings(&self, op: &Op) -> (InodeSet, InodeSet) {
-        let is_exempt = self.is_dfsctl() || matches!(op, Op::Write { .. });
+        let is_exempt = self.kind.is_dfsctl() || matches!(op, Op::Write { .. });
         if is_exempt || !self.has_siblings() {
             return Default::default();
         }

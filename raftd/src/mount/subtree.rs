@@ -81,7 +81,7 @@ impl Mounts {
     fn latest(&self, conf: &Mount) -> Option<Arc<Client>> {
         let live = self.live.lock();
         let clients = live.values().flatten().filter(|c| c.conf.id == conf.id);
-        clients.max_by_key(|client| client.key).cloned()
+        clients.max_by_key(|client| client.kind.key()).cloned()
     }
 
     /// The directory that a subtree mount has shown last.  It may have been removed since.

@@ -200,7 +200,7 @@ impl Client {
         drop(shard);
         if let Some(entry) = entry {
             self.note_if_slow(&entry);
-            if self.is_dfsctl() && self.mounts.meter.is_watched() {
+            if self.kind.is_dfsctl() && self.mounts.meter.is_watched() {
                 self.count_load(entry.ino, entry.len, result, entry.since.elapsed());
             }
         }

@@ -41,9 +41,6 @@ use std::sync::atomic::Ordering;
 /// while bulk writes are being paced.
 const ACKNOWLEDGED_MAX: usize = 2 << 20;
 
-/// Linux checks ownership, the sticky bit and the set-group-ID bit.  OpenBSD leaves them to dfsd.
-const KERNEL_CHECKS: bool = !cfg!(target_os = "openbsd");
-
 /// A mutation that is ready to be proposed.
 pub(super) struct Mutation {
     pub request: MutationRequest,
@@ -98,7 +95,7 @@ impl Client {
             Ok(op) => op,
             Err(e) => return self.reply(id, 0, Err(e)),
         };
-        self.choose_group(&mut op, KERNEL_CHECKS);
+        self.choose_group(&mut op);
         if self.is_under_lost_lock(&op) {
             return self.reply(id, 0, Err(FsError::Io));
         }
@@ -122,7 +119,7 @@ impl Client {
         };
         // dfsctl sends more without waiting, and so does a fused that repeats an `early` request.
         // Otherwise this thread must stay free to read the confirmations of recalls.
-        if self.is_dfsctl() || early && request.channel == ChannelKind::Bulk {
+        if self.kind.is_pipelined() || early && request.channel == ChannelKind::Bulk {
             wait(released);
             return self.mutate_now(request);
         }
@@ -181,7 +178,7 @@ impl Client {
             }
         };
         // A kernel sends nothing that depends on an unacknowledged mutation, but dfsctl does.
-        if self.is_dfsctl() {
+        if self.kind.is_dfsctl() {
             wait(work);
         } else {
             drop(spawn(work));
@@ -298,7 +295,7 @@ impl Client {
         let awaited = mutation.awaited;
         let options = self.propose_options(&request);
         // Only a caller that waits for the result sends no dependent request meanwhile.
-        let is_pipelined = self.is_dfsctl() && !matches!(request.op, Op::Transaction(_));
+        let is_pipelined = self.kind.is_pipelined() && !matches!(request.op, Op::Transaction(_));
         let is_postponable = !(is_pipelined || request.early || request.was_postponed)
             && mutation.pending.is_none()
             && self.mounts.read_barrier.may_postpone(&request.op);
@@ -444,7 +441,7 @@ impl Client {
     /// Converts a request to a log operation, with global inode numbers.  `owner` is the file owner
     /// that the kernel's permission check assumed; apply checks again if that has changed.
     fn to_log_op(&self, cred: Cred, op: FsOp) -> FsResult<Op> {
-        let check = if KERNEL_CHECKS {
+        let check = if self.kind.kernel_checks() {
             PermCheck::Kernel
         } else {
             PermCheck::Apply(cred)
@@ -612,13 +609,14 @@ impl Client {
                 ino,
                 snapshot,
                 source,
-            } if self.is_dfsctl() => Op::Adopt {
+            } if self.kind.is_dfsctl() => Op::Adopt {
                 ino,
                 snapshot,
                 source,
             },
-            FsOp::Fsync { .. } if self.is_dfsctl() => Op::Nop,
-            FsOp::SetQuota { ino, bytes, inodes } if self.is_dfsctl() => match (bytes, inodes) {
+            FsOp::Fsync { .. } if self.kind.is_dfsctl() => Op::Nop,
+            FsOp::SetQuota { ino, bytes, inodes } if self.kind.is_dfsctl() => match (bytes, inodes)
+            {
                 (0, 0) => Op::DropQuota { ino },
                 _ => Op::SetQuota {
                     ino,

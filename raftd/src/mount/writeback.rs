@@ -67,7 +67,7 @@ impl Client {
         let history = self.mounts.store.history.get()?;
         let mut remote = ByteMask::new((bytes.end - bytes.start) as usize);
         for written in history.find(ino, versions, bytes.clone())? {
-            let is_remote = !journal.is_from(self.key?, written.session, written.seq)?;
+            let is_remote = !journal.is_from(self.kind.key()?, written.session, written.seq)?;
             let Some(mask) = written.mask else {
                 remote.set_in_file(bytes.start, written.range, is_remote);
                 continue;

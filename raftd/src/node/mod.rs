@@ -98,7 +98,7 @@ use crate::util::Mutex;
 use common::conf::{Conf, Mount, MountId};
 use common::ctl::health::CtlProblem;
 use common::fs::{FsError, InodeNo};
-use common::msg::MountKey;
+use common::msg::{Kernel, MountKey};
 use common::node_name::NodeNames;
 use common::sys::notifier::Notifier;
 use common::{log_warn, log_warnx};
@@ -177,6 +177,7 @@ impl Node {
         &self,
         mount: MountId,
         key: MountKey,
+        kernel: Kernel,
         sockets: [OwnedFd; 2],
         notifier: Option<Notifier>,
     ) {
@@ -184,7 +185,7 @@ impl Node {
             log_warnx!("dispatch_parent: IMSG_SOCKET_IPC for unknown mount {mount}");
             return;
         };
-        if let Err(e) = self.mounts.attach(conf, key, sockets, notifier) {
+        if let Err(e) = self.mounts.attach(conf, key, kernel, sockets, notifier) {
             log_warn!(e, "mount {mount}");
         }
         self.hooks.mount_attached();

@@ -254,6 +254,7 @@ impl Parent {
             ParentToRaftd::SocketIpc {
                 mount,
                 key,
+                kernel,
                 channel,
             } => {
                 let fd = take_fd(&mut imsg);
@@ -263,7 +264,8 @@ impl Parent {
                             ChannelKind::Control => [fd, first],
                             ChannelKind::Bulk => [first, fd],
                         };
-                        node.attach(mount, key, sockets, incomplete.notifiers.remove(&mount));
+                        let notifier = incomplete.notifiers.remove(&mount);
+                        node.attach(mount, key, kernel, sockets, notifier);
                     }
                     _ => drop(incomplete.sockets.insert(mount, (channel, fd))),
                 }

@@ -203,7 +203,7 @@ impl Client {
 
     /// Makes the next fsync(2) of any file on this mount fail, to report a lost change.
     fn fail_next_fsync(&self) {
-        if let Some(key) = self.key {
+        if let Some(key) = self.kind.key() {
             self.mounts.proposer.journal().add_unreported(key);
         }
     }

@@ -60,7 +60,7 @@ impl Client {
             let proposer = &client.mounts.proposer;
             let has_loss = |key| proposer.journal().has_unreported(key);
             let synced = match proposer.flush(deadline).await {
-                Ok(_) if client.key.is_some_and(has_loss) => Err(FsError::Io),
+                Ok(_) if client.kind.key().is_some_and(has_loss) => Err(FsError::Io),
                 flushed => flushed.map(|_| FsRep::Done),
             };
             client.reply(id, client.applied(), synced);

@@ -150,7 +150,7 @@ impl Source for Client {
         match slots.get(&slot) {
             Some(id) => Ok(*id),
             // Another connection of this dfsctl has opened it.
-            None if self.is_dfsctl() => Ok(*slots.entry(slot).or_insert(find_slot(v, slot)?)),
+            None if self.kind.is_dfsctl() => Ok(*slots.entry(slot).or_insert(find_slot(v, slot)?)),
             None => Err(FsError::Stale.into()),
         }
     }
@@ -161,7 +161,7 @@ impl Client {
     /// backup requests and the reads of inodes in a snapshot.
     pub(super) fn is_for_snapshot(&self, op: &FsOp) -> bool {
         match op {
-            _ if !self.is_dfsctl() => self.conf.snapshots.is_some(),
+            _ if !self.kind.is_dfsctl() => self.conf.snapshots.is_some(),
             FsOp::OpenSnapshot(_) | FsOp::ListTree { .. } | FsOp::SnapshotQuotas { .. } => true,
             FsOp::Backup(_) => true,
             _ => op.is_read_only() && split_ino(op.describe().ino).0 != 0,
@@ -177,7 +177,7 @@ impl Client {
             FsOp::OpenSnapshot(which) => {
                 return reply(wait(self.open_snapshot(id, which, deadline)));
             }
-            FsOp::Backup(_) if !self.is_dfsctl() => return reply(Err(FsError::NoPermission)),
+            FsOp::Backup(_) if !self.kind.is_dfsctl() => return reply(Err(FsError::NoPermission)),
             FsOp::Backup(op)
                 if !matches!(op, BackupOp::Origin { .. } | BackupOp::DataOwner { .. }) =>
             {
@@ -187,7 +187,7 @@ impl Client {
         };
         let client = self.clone();
         run_or_spawn(async move {
-            let needs_barrier = !client.is_dfsctl() && browse::depends_on_snapshot_list(&op);
+            let needs_barrier = !client.kind.is_dfsctl() && browse::depends_on_snapshot_list(&op);
             let ready = client.wait_readable(id, needs_barrier, deadline).await;
             // Read the index first: the state may be newer than it, never older.
             let index = client.applied();
@@ -247,7 +247,7 @@ impl Client {
         op: &FsOp,
         until: Instant,
     ) -> FsResult<(FsRep, Bytes)> {
-        let mut result = if self.is_dfsctl() {
+        let mut result = if self.kind.is_dfsctl() {
             answer(self, op)
         } else {
             self.browse(op)
@@ -269,7 +269,7 @@ impl Client {
             store.damage.report((file, extent));
             drop(paused);
             // A backup may have to pass much damage, and cannot wait for each block.
-            if self.is_dfsctl() && store.damage.is_unrepairable((file, extent)) {
+            if self.kind.is_dfsctl() && store.damage.is_unrepairable((file, extent)) {
                 break;
             }
             self.set_step(id, Wait::Repair);

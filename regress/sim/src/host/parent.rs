@@ -22,7 +22,7 @@ use crate::{digests, random, recoverable, report};
 use common::conf::{Conf, MountId, Secret};
 use common::ctl::CtlResult;
 use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
-use common::msg::{ChannelKind, MountKey, PARENT_FRAME_MAX, ParentToRaftd, RaftdToParent};
+use common::msg::{ChannelKind, Kernel, MountKey, PARENT_FRAME_MAX, ParentToRaftd, RaftdToParent};
 use common::service::ParentToService;
 use common::sys::shared;
 use common::sys::socket::socketpair;
@@ -148,6 +148,7 @@ impl Parent {
                 ParentToRaftd::SocketIpc {
                     mount,
                     key,
+                    kernel: Kernel::Linux,
                     channel,
                 },
                 Some(raftd),
