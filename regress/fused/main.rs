@@ -58,7 +58,7 @@ use common::imsg::Imsgbuf;
 use common::msg::{
     BULK_BUF, CONTROL_BUF, ChannelKind, FusedToParent, Kernel, PARENT_FRAME_MAX, ParentToFused,
 };
-use common::sys::mount::{MountFlags, fuse_mount, fuse_open, unmount};
+use common::sys::mount::{KERNEL, MountFlags, fuse_mount, fuse_open, unmount};
 use common::sys::socket::{set_bufs, socketpair};
 use kernel::Device;
 use raftd::MockRaftd;
@@ -204,7 +204,7 @@ pub fn mount(options: Options) -> Option<Mount> {
     let session = supervise(&dir, &device, options);
     let (fused, raftd) = Fused::start(
         dir,
-        (device, Kernel::Linux),
+        (device, KERNEL),
         None,
         Session::first(&session),
         options,
@@ -302,7 +302,7 @@ impl Fused {
                 raftd.clone()
             }
             _ => {
-                let caches_names = kernel == Kernel::Linux;
+                let caches_names = lookups.is_none();
                 let gets_ttls = !options.strict && !options.dirty;
                 MockRaftd::new(control, bulk, dir.join("backing"), caches_names, gets_ttls)
             }
@@ -420,7 +420,7 @@ impl Mount {
         let (device, saved_state, options) = self.session.take().unwrap();
         let session = Session::Successor(&saved_state, self.raftd.clone());
         let dir = std::mem::take(&mut self.fused.dir);
-        self.fused = Fused::start(dir, (device, Kernel::Linux), None, session, options).0;
+        self.fused = Fused::start(dir, (device, KERNEL), None, session, options).0;
         let ready = self.fused.parent.as_mut().unwrap().recv_blocking();
         let is_ready = matches!(ready, Ok(Some(_)));
         assert!(is_ready || self.fused.log().contains("cannot resend requests"));
