@@ -23,7 +23,8 @@
  *	./fusetrap command
  *
  * Run it as root on a disposable machine.  Several commands leave processes
- * that only a reboot ends, and the reboot may need the reset button.
+ * that only a reboot ends, and the reboot may need the reset button.  The
+ * command "passed" causes a panic.
  */
 
 #include <sys/param.h>
@@ -31,6 +32,7 @@
 #include <sys/malloc.h>
 #include <sys/mount.h>
 #include <sys/resource.h>
+#include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/sysctl.h>
 #include <sys/uio.h>
@@ -400,6 +402,45 @@ rename_into_itself(void)
 	end(pid);
 }
 
+/* The message has the last reference to the file when its socket is closed. */
+static void
+passed_descriptor(void)
+{
+	union {
+		struct cmsghdr	 head;
+		char		 room[CMSG_SPACE(sizeof(int))];
+	}		 control;
+	struct iovec	 text = { "text", 4 };
+	struct msghdr	 message = { 0 };
+	pid_t		 pid;
+	int		 fd, pair[2];
+
+	pid = server("/tmp/trap.a");
+	if (socketpair(AF_UNIX, SOCK_STREAM, 0, pair) == -1)
+		err(1, "socketpair");
+	if ((fd = open("/tmp/trap.a/f1", O_WRONLY)) == -1)
+		err(1, "open");
+	memset(&control, 0, sizeof(control));
+	control.head.cmsg_len = CMSG_LEN(sizeof(fd));
+	control.head.cmsg_level = SOL_SOCKET;
+	control.head.cmsg_type = SCM_RIGHTS;
+	memcpy(CMSG_DATA(&control.head), &fd, sizeof(fd));
+	message.msg_iov = &text;
+	message.msg_iovlen = 1;
+	message.msg_control = &control;
+	message.msg_controllen = sizeof(control);
+	if (sendmsg(pair[0], &message, 0) == -1)
+		err(1, "sendmsg");
+	close(fd);
+	printf("discarding a descriptor that was passed\n");
+	sync();
+	close(pair[0]);
+	close(pair[1]);
+	sleep(2);
+	printf("no panic\n");
+	finish(pid);
+}
+
 /* This is the query of malloc(3) in every new process. */
 static int
 do_sysctl(const char *name)
@@ -581,6 +622,7 @@ main(int argc, char *argv[])
 	} faults[] = {
 		{ "getattr", getattr }, { "unmount", unmount_dead },
 		{ "parent", parent }, { "rename", rename_into_itself },
+		{ "passed", passed_descriptor },
 		{ "cwd", working_directory }, { "minor", minor_number },
 		{ "readdir", listings }, { "chmod", foreign_chmod },
 		{ "fifo", named_pipe }, { "lookup", lookup_error },
