@@ -18,6 +18,9 @@
 //! - Names are looked up one by one, and ".." is remembered.  Any error but ENXIO means ENOENT.
 //! - A directory is locked from its permission check until the vnode of the name is locked, and
 //!   while a name is created in it.  ".." unlocks it first.
+//! - Each permission check is a GETATTR: of a directory before each name in it, and again after the
+//!   last name if that is to be created, removed or renamed.
+//! - rename(2) locks its source last, with the target's directory locked.
 //! - A new vnode sends GETATTR with its parent locked.  If that fails, the vnode stays locked and
 //!   later users hang.
 //! - Directory entries that do not fit in the buffer as `struct dirent` leak memory.
@@ -87,7 +90,19 @@ impl Vnode {
 /// A reference to a vnode.  Any besides the table's keeps it from being reclaimed.
 type Locked = Arc<Mutex<Vnode>>;
 
+/// What a system call is going to do with a name that it looks up.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Intent {
+    Use,
+    Create,
+    /// Also for the source of a rename.
+    Remove,
+    /// For the target of a rename.
+    Replace,
+}
+
 /// The result of a path lookup.
+#[derive(Clone)]
 struct Found {
     node: u64,
     kind: u32,
@@ -108,6 +123,8 @@ pub struct Simulated {
     pub raftd: Arc<MockRaftd>,
     pub device: Arc<Device>,
     vnodes: Arc<Vnodes>,
+    /// The working directory; None for the root.
+    cwd: Option<Found>,
     /// The effective user and group ID of the caller.
     pub uid: u32,
     /// The buffer size for getdents(2).
@@ -150,8 +167,9 @@ fn c(name: &str) -> Vec<u8> {
     [name.as_bytes(), &[0]].concat()
 }
 
+/// Splits `path` after its last slash.
 fn split(path: &str) -> (&str, &str) {
-    path.rsplit_once('/').unwrap_or(("", path))
+    path.split_at(path.rfind('/').map_or(0, |at| at + 1))
 }
 
 impl Vnodes {
@@ -268,6 +286,7 @@ impl Simulated {
             raftd,
             device,
             vnodes: Arc::new(vnodes),
+            cwd: None,
             uid: 0,
             dir_buffer: DIR_BUF,
         }
@@ -304,16 +323,16 @@ impl Simulated {
         self.vnodes.table.lock().unwrap().contains_key(&node)
     }
 
-    /// Looks up one path component.  `takes` is set if the caller is going to remove the name.
-    fn lookup(&self, dir: &Found, name: &str, takes: bool) -> Result<Found> {
-        self.lookup_locked(dir, name, takes, &mut Some(self.lock(dir.node)))
+    /// Looks up one path component.
+    fn lookup(&self, dir: &Found, name: &str, intent: Intent) -> Result<Found> {
+        self.lookup_locked(dir, name, intent, &mut Some(self.lock(dir.node)))
     }
 
     fn lookup_locked(
         &self,
         dir: &Found,
         name: &str,
-        takes: bool,
+        intent: Intent,
         lock: &mut Option<Lock>,
     ) -> Result<Found> {
         if name.len() > 255 {
@@ -325,7 +344,7 @@ impl Simulated {
             return Err(Errno::ENOTDIR);
         }
         match name {
-            "." => return self.found(dir.node, S_IFDIR),
+            "." => return Ok(dir.clone()),
             ".." => return self.parent_of(&dir.vnode, lock.take()),
             _ => (),
         }
@@ -333,11 +352,17 @@ impl Simulated {
         let entry = match self.call(Op::Lookup, dir.node, &c(name)) {
             Ok(entry) => entry,
             Err(Errno::ENXIO) => return Err(Errno::ENXIO),
-            Err(_) => return Err(Errno::ENOENT),
+            Err(_) => {
+                if matches!(intent, Intent::Create | Intent::Replace) {
+                    // The check for write permission.
+                    self.getattr(dir.node)?;
+                }
+                return Err(Errno::ENOENT);
+            }
         };
         let node = u64_at(&entry, 0);
         assert!(node > ROOT, "such an entry is EIO");
-        if takes {
+        if matches!(intent, Intent::Remove | Intent::Replace) {
             // The check for write permission.
             let may_write = |dir: Stat| self.uid == 0 || self.uid == dir.uid || dir.mode & 2 != 0;
             let checked = self.getattr(dir.node).map(may_write);
@@ -393,14 +418,14 @@ impl Simulated {
 
     /// The inode of a path that is relative to an open directory.
     pub fn node_at(&self, dir: &OpenFile, path: &str) -> Result<u64> {
-        let step = |at: Found, name| self.lookup(&at, name, false);
+        let step = |at: Found, name| self.lookup(&at, name, Intent::Use);
         Ok(path.split('/').try_fold(dir.found(), step)?.node)
     }
 
     /// unveil(2) checks the permissions of a directory with its parent still locked.
     pub fn unveil(&self, dir: &OpenFile, name: &str) -> Result<()> {
         let mut lock = Some(self.lock(dir.node));
-        let found = self.lookup_locked(&dir.found(), name, false, &mut lock)?;
+        let found = self.lookup_locked(&dir.found(), name, Intent::Use, &mut lock)?;
         let _lock = self.lock(found.node);
         self.getattr(found.node).map(drop)
     }
@@ -425,7 +450,7 @@ impl Simulated {
                         let _ = socket.write_all(&[BEGUN]);
                         let found = match dir {
                             InodeNo::ROOT => kernel.root(),
-                            _ => kernel.lookup(&open[&parent].found(), &name_of(dir), false),
+                            _ => kernel.lookup(&open[&parent].found(), &name_of(dir), Intent::Use),
                         };
                         let opened = found.and_then(|f| kernel.open_found(f, OFlag::O_RDONLY));
                         let _ = socket.write_all(&[opened.is_ok().into()]);
@@ -441,32 +466,72 @@ impl Simulated {
         copy
     }
 
-    fn walk(&self, path: &str, follow: bool, depth: u32) -> Result<Found> {
+    /// Resolves `path`, which begins in the directory `from` unless it is absolute.  None stands for
+    /// the root.  `follow` says whether a symbolic link is followed in the last name too.
+    fn walk(&self, from: Option<Found>, path: &str, follow: bool, depth: u32) -> Result<Found> {
         if depth > SYMLINKS_MAX {
             return Err(Errno::ELOOP);
         }
-        let mut at = self.root()?;
-        let mut before = String::new();
+        let from = from.filter(|_| !path.starts_with('/'));
+        let mut at = from.map_or_else(|| self.root(), Ok)?;
         let mut names = path.split('/').filter(|name| !name.is_empty()).peekable();
         while let Some(name) = names.next() {
-            at = self.lookup(&at, name, false)?;
+            let found = self.lookup(&at, name, Intent::Use)?;
             let last = names.peek().is_none();
-            if at.kind == S_IFLNK && (follow || !last) {
-                let target = self.target(at.node)?;
+            if found.kind == S_IFLNK && (follow || !last) {
+                let target = self.target(found.node)?;
                 let rest: Vec<&str> = names.collect();
-                let path = format!("{before}{target}/{}", rest.join("/"));
-                return self.walk(&path, follow, depth + 1);
+                let path = format!("{target}/{}", rest.join("/"));
+                return self.walk(Some(at), &path, follow, depth + 1);
             }
-            before = format!("{before}{name}/");
+            at = found;
         }
         Ok(at)
     }
 
     fn at(&self, path: &str) -> Result<Found> {
-        self.walk(path, true, 0)
+        self.walk(self.cwd.clone(), path, true, 0)
     }
 
-    /// The inode of a path.
+    /// chdir(2).  Returns a process that has the new working directory.
+    pub fn chdir(&self, path: &str) -> Result<Simulated> {
+        let dir = self.at(path)?;
+        // The check for search permission.
+        self.getattr(dir.node)?;
+        Ok(Simulated {
+            cwd: Some(dir),
+            ..self.clone()
+        })
+    }
+
+    /// rename(2), which calls `between` just before it locks the source.
+    pub fn rename_while(&self, from: &str, to: &str, between: impl FnOnce()) -> Result<()> {
+        let (old_dir, old) = self.parent(from)?;
+        let moved = self.lookup(&old_dir, old, Intent::Remove)?;
+        let (dir, name) = self.parent(to)?;
+        let mut lock = Some(self.lock(dir.node));
+        let replaced = match self.lookup_locked(&dir, name, Intent::Replace, &mut lock) {
+            Ok(there) if there.node == moved.node => return Ok(()),
+            Ok(there) => match (moved.kind, there.kind) {
+                (S_IFDIR, S_IFDIR) => Some(there),
+                (S_IFDIR, _) => return Err(Errno::ENOTDIR),
+                (_, S_IFDIR) => return Err(Errno::EISDIR),
+                _ => Some(there),
+            },
+            Err(Errno::ENOENT) => None,
+            Err(e) => return Err(e),
+        };
+        if moved.node == dir.node {
+            return Err(Errno::EINVAL);
+        }
+        let _replaced = replaced.as_ref().map(|there| self.lock(there.node));
+        between();
+        let _moved = self.lock(moved.node);
+        let body = [u64s(&[dir.node]), c(old), c(name)].concat();
+        self.call(Op::Rename, old_dir.node, &body).map(drop)
+    }
+
+    /// The inode of a path.  It takes the same requests as access(2) with F_OK.
     pub fn node(&self, path: &str) -> Result<u64> {
         Ok(self.at(path)?.node)
     }
@@ -488,7 +553,7 @@ impl Simulated {
     fn free(&self, path: &str) -> Result<(Found, String, Option<Lock<'_>>)> {
         let (dir, name) = self.parent(path)?;
         let mut lock = Some(self.lock(dir.node));
-        match self.lookup_locked(&dir, name, false, &mut lock) {
+        match self.lookup_locked(&dir, name, Intent::Create, &mut lock) {
             Err(Errno::ENOENT) => Ok((dir, name.to_string(), lock)),
             Ok(_) => Err(Errno::EEXIST),
             Err(e) => Err(e),
@@ -772,7 +837,7 @@ impl Client for Simulated {
     }
 
     fn readlink(&self, path: &str) -> Result<String> {
-        let found = self.walk(path, false, 0)?;
+        let found = self.walk(self.cwd.clone(), path, false, 0)?;
         match found.kind {
             S_IFLNK => self.target(found.node),
             _ => Err(Errno::EINVAL),
@@ -780,22 +845,7 @@ impl Client for Simulated {
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<()> {
-        let (old_dir, old) = self.parent(from)?;
-        let moved = self.lookup(&old_dir, old, true)?;
-        let (dir, name) = self.parent(to)?;
-        match self.lookup(&dir, name, true) {
-            Ok(there) if there.node == moved.node => return Ok(()),
-            Ok(there) => match (moved.kind, there.kind) {
-                (S_IFDIR, S_IFDIR) => (),
-                (S_IFDIR, _) => return Err(Errno::ENOTDIR),
-                (_, S_IFDIR) => return Err(Errno::EISDIR),
-                _ => (),
-            },
-            Err(Errno::ENOENT) => (),
-            Err(e) => return Err(e),
-        }
-        let body = [u64s(&[dir.node]), c(old), c(name)].concat();
-        self.call(Op::Rename, old_dir.node, &body).map(drop)
+        self.rename_while(from, to, || ())
     }
 
     fn link(&self, from: &str, to: &str) -> Result<()> {
@@ -812,7 +862,7 @@ impl Client for Simulated {
     fn unlink(&self, path: &str) -> Result<()> {
         let (dir, name) = self.parent(path)?;
         // The kernel does not check the file type.
-        let _taken = self.lookup(&dir, name, true)?;
+        let _taken = self.lookup(&dir, name, Intent::Remove)?;
         self.call(Op::Unlink, dir.node, &c(name)).map(drop)
     }
 
@@ -824,7 +874,7 @@ impl Client for Simulated {
 
     fn rmdir(&self, path: &str) -> Result<()> {
         let (dir, name) = self.parent(path)?;
-        let taken = self.lookup(&dir, name, true)?;
+        let taken = self.lookup(&dir, name, Intent::Remove)?;
         match taken.kind {
             S_IFDIR => self.call(Op::Rmdir, dir.node, &c(name)).map(drop),
             _ => Err(Errno::ENOTDIR),
