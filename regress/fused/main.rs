@@ -41,6 +41,7 @@ mod malformed;
 mod mapped;
 mod openbsd;
 mod openbsd_append;
+mod openbsd_rename;
 mod posix;
 mod raftd;
 mod read_lease;

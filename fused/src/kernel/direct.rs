@@ -17,7 +17,8 @@
 //! That kernel caches nothing, so a stat(2) is about seven of the first two.  If fused's cache has the
 //! answer, each then costs a read and a write of the device, in one thread, and at most one read to
 //! check the lease.  FORGET has no reply that would order it, so it must take the same way, or a
-//! later LOOKUP could overtake it.
+//! later LOOKUP could overtake it.  All requests pass here in their order, so this also tells `Ops`
+//! of the others that end a thread's walk.
 //!
 //! | offset | size | field of a request                                 |
 //! | ------ | ---- | -------------------------------------------------- |
@@ -32,7 +33,7 @@ use super::raw::{put_attr, put_entry_out};
 use super::relay;
 use super::serial::Serial;
 use crate::ops::interrupt::Call;
-use crate::ops::names::EntryOut;
+use crate::ops::names::{EntryOut, Step};
 use crate::ops::{AttrOut, Caller, Dentry, Ops, Reply};
 use crate::state::latency::{METER, Tag};
 use crate::util::EXITING;
@@ -47,6 +48,9 @@ use std::sync::atomic::Ordering;
 const FUSE_LOOKUP: u32 = 1;
 const FUSE_FORGET: u32 = 2;
 const FUSE_GETATTR: u32 = 3;
+const FUSE_READLINK: u32 = 5;
+const FUSE_RELEASE: u32 = 18;
+const FUSE_RELEASEDIR: u32 = 29;
 const GETATTR_LEN: usize = 16;
 /// The TTL before the attributes in the reply to GETATTR.
 const ATTR_TTL_LEN: usize = 16;
@@ -55,6 +59,8 @@ enum Operation<'a> {
     Lookup(&'a [u8]),
     Forget(u64),
     Getattr,
+    /// A request for fuser, with its opcode.
+    Other(u32),
 }
 
 struct Request<'a> {
@@ -68,8 +74,7 @@ struct Request<'a> {
 /// which the caller must pass to fuser.  `is_resent` says that the predecessor has left it
 /// unanswered.
 pub fn execute(ops: &Arc<Ops>, message: &[u8], is_resent: bool) -> bool {
-    let request = Request::decode(message);
-    request.map(|it| it.execute(ops, is_resent)).is_some()
+    Request::decode(message).is_some_and(|request| request.execute(ops, is_resent))
 }
 
 fn take_u32(bytes: &mut &[u8]) -> Option<u32> {
@@ -85,8 +90,7 @@ fn take_u64(bytes: &mut &[u8]) -> Option<u64> {
 }
 
 impl Request<'_> {
-    /// Parses a LOOKUP, GETATTR or FORGET.  None for any other request, and for one that is
-    /// malformed; fuser gets those.
+    /// Parses a request.  None if it is malformed; fuser gets those.
     fn decode(message: &[u8]) -> Option<Request<'_>> {
         let mut rest = message;
         let len = take_u32(&mut rest)?;
@@ -101,7 +105,7 @@ impl Request<'_> {
             FUSE_LOOKUP => Operation::Lookup(CStr::from_bytes_with_nul(rest).ok()?.to_bytes()),
             FUSE_FORGET => Operation::Forget(take_u64(&mut rest)?),
             FUSE_GETATTR if rest == [0; GETATTR_LEN] => Operation::Getattr,
-            _ => return None,
+            _ => Operation::Other(opcode),
         };
         let cred = Cred { uid, gid };
         (len as usize == message.len()).then_some(Request {
@@ -112,7 +116,20 @@ impl Request<'_> {
         })
     }
 
-    fn execute(self, ops: &Arc<Ops>, is_resent: bool) {
+    /// What the request means for its thread's walk.  `Ops::getattr` itself records a GETATTR.
+    fn step(&self) -> Option<Step<'_>> {
+        match self.operation {
+            Operation::Lookup(name) => Some(Step::Lookup(Dentry::new(self.ino, name))),
+            Operation::Forget(_) => Some(Step::Forget(self.ino)),
+            Operation::Other(FUSE_READLINK) => Some(Step::Readlink),
+            // A walk releases the handles of a vnode if it happens to be the last user.
+            Operation::Getattr | Operation::Other(FUSE_RELEASE | FUSE_RELEASEDIR) => None,
+            Operation::Other(_) => Some(Step::Other),
+        }
+    }
+
+    /// Returns false if the request is for fuser.
+    fn execute(self, ops: &Arc<Ops>, is_resent: bool) -> bool {
         let Request {
             id, ino, caller, ..
         } = self;
@@ -120,7 +137,11 @@ impl Request<'_> {
             id,
             pid: caller.pid,
         };
+        if let Some(step) = self.step() {
+            ops.note_step(caller.pid, step);
+        }
         match self.operation {
+            Operation::Other(_) => return false,
             Operation::Forget(count) => {
                 ops.forget_by(caller.pid, ino, count);
                 relay::finish(id);
@@ -143,6 +164,7 @@ impl Request<'_> {
                 );
             }
         }
+        true
     }
 
     /// Returns the callback that encodes this request's result with `encode` and writes it to the

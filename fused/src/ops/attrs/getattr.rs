@@ -122,7 +122,13 @@ impl Ops {
         if state.kernel == Kernel::Linux {
             return self.getattr_on_linux(state, caller, (ino, has_handle), reply);
         }
-        let (is_dir, needs_parent) = self.note_vnode(&mut state, ino, thread);
+        let (is_dir, needs_parent) = match self.note_vnode(&mut state, ino, thread) {
+            Ok(noted) => noted,
+            Err(e) => {
+                drop(state);
+                return reply(Err(e));
+            }
+        };
         let fallback =
             state.take_first_getattr_fallback(ino, is_resent.then_some(self.mount.timeout));
         if state.names.is_lookup_thread(thread) {

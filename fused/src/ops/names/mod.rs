@@ -24,7 +24,7 @@
 //! | `lookup_pins`            | removed inodes that a call has found       |
 //! | `lookup_process`         | the connection to dfsd's lookup process    |
 //! | `linux/`                 | the kernel's cache of names, and its gates |
-//! | `openbsd/`               | fused's cache of names, and ".."           |
+//! | `openbsd/`               | fused's cache of names; ".."; safe renames |
 
 mod changes;
 mod dir_streams;
@@ -50,6 +50,7 @@ use self::missing::MissingNames;
 use self::openbsd::name_cache::NameCache;
 pub use self::openbsd::open_parents::Getattr;
 use self::openbsd::open_parents::OpenParents;
+pub use self::openbsd::self_move::Step;
 pub use self::readdir::{DirentOut, ReaddirOut};
 use self::walks::Walks;
 use super::Dentry;

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The three cases in which the reply to a thread depends on its previous one.
+//! The four cases in which the reply to a thread depends on its previous one.
 //!
 //! - Without a quorum a name is resolved in the local state, because stat(2) must work.  The path
 //!   is then *unverified*.  If the quorum returns during the call, it must open or change nothing.
@@ -20,7 +20,9 @@
 //!   handle, which has no LOOKUP, may not.
 //! - A call whose directory is removed meanwhile gets ESTALE, since its path may now lead to
 //!   another.  Linux repeats a call only once, so the second time it gets ENOENT.
+//! - On OpenBSD, a rename that can hang is recognized by its lookups (openbsd/self_move.rs).
 
+use super::openbsd::self_move::RenameWalk;
 use crate::ops::errno::errno;
 use crate::ops::{Ops, State};
 use crate::util::lock;
@@ -41,6 +43,7 @@ pub struct Walk {
     /// The lookup has failed with this error, and `found` is only what the kernel had before.
     pub error: Option<Errno>,
     unverified_until: Option<Instant>,
+    pub(super) rename: RenameWalk,
 }
 
 impl Walk {
@@ -60,10 +63,19 @@ pub struct Walks {
 }
 
 impl Walks {
-    fn get(&mut self, pid: u32) -> Option<&mut Walk> {
+    pub(super) fn get(&mut self, pid: u32) -> Option<&mut Walk> {
         self.recent
             .get_mut(&pid)
             .or_else(|| self.older.get_mut(&pid))
+    }
+
+    /// The record of thread `pid`, which is created if necessary and then counts as recent.
+    pub(super) fn entry(&mut self, pid: u32) -> &mut Walk {
+        let older = self.older.remove(&pid);
+        if self.recent.len() >= THREADS_MAX && !self.recent.contains_key(&pid) {
+            self.older = std::mem::take(&mut self.recent);
+        }
+        self.recent.entry(pid).or_insert(older.unwrap_or_default())
     }
 
     /// Records that a change of a name by thread `pid` gets ESTALE.
@@ -78,7 +90,7 @@ impl Walks {
     pub fn note_resolved(&mut self, pid: u32, parent: InodeNo, is_verified: bool) {
         let walk = self.note_lookup(pid, is_verified);
         if is_verified && parent == InodeNo::ROOT {
-            *walk = Walk::default();
+            walk.unverified_until = None;
         }
     }
 
@@ -86,19 +98,13 @@ impl Walks {
     /// Unless a lease or read barrier has verified the lookup, the thread's path counts as
     /// unverified for `UNVERIFIED_TIME`; a verified one does not end that time.
     pub fn note_lookup(&mut self, pid: u32, is_verified: bool) -> &mut Walk {
-        let unverified_until = if is_verified {
-            self.get(pid).and_then(|walk| walk.unverified_until)
-        } else {
-            Some(Instant::now() + UNVERIFIED_TIME)
-        };
-        if self.recent.len() >= THREADS_MAX {
-            self.older = std::mem::take(&mut self.recent);
+        let walk = self.entry(pid);
+        walk.found = None;
+        walk.error = None;
+        if !is_verified {
+            walk.unverified_until = Some(Instant::now() + UNVERIFIED_TIME);
         }
-        let walk = Walk {
-            unverified_until,
-            ..Walk::default()
-        };
-        self.recent.entry(pid).insert_entry(walk).into_mut()
+        walk
     }
 }
 

@@ -84,13 +84,14 @@ impl Ops {
 
     /// Records a GETATTR of `ino` by `thread`, and warns if it shows that the kernel has locked the
     /// vnode for good.  Returns whether `ino` is a directory other than the root, and whether the
-    /// kernel may resolve ".." in it next, so that its parent must be open.
+    /// kernel may resolve ".." in it next, so that its parent must be open.  Fails if the GETATTR
+    /// is the last request before a rename that can hang (self_move.rs).
     pub(in crate::ops) fn note_vnode(
         &self,
         state: &mut State,
         ino: InodeNo,
         thread: u32,
-    ) -> (bool, bool) {
+    ) -> Result<(bool, bool), Errno> {
         let parents = &mut state.names.open_parents;
         if parents.is_lookup_thread(thread) {
             parents.note_progress();
@@ -102,7 +103,10 @@ impl Ops {
             log_warnx!("mount {point}: inode {ino}: the kernel has locked it for good");
         }
         let is_dir = parents.tree.contains(ino);
-        (is_dir, is_dir && vnode == Vnode::Existing)
+        if state.names.is_self_move(thread, ino, vnode) {
+            return Err(Errno::EINVAL);
+        }
+        Ok((is_dir, is_dir && vnode == Vnode::Existing))
     }
 
     /// Replies to the GETATTR of a directory once ".." is safe, or else with an error.
@@ -172,6 +176,9 @@ impl Ops {
         let mut state = lock(&self.state);
         if state.kernel == Kernel::Linux {
             return;
+        }
+        if let Some(walk) = state.names.walks.get(pid) {
+            walk.rename.note_found(attr.ino);
         }
         let tree = &mut state.names.open_parents.tree;
         let has_moved = tree.contains(attr.ino);

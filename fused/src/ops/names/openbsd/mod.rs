@@ -18,9 +18,11 @@
 //! | ------------------------------------ | -------------------------------- |
 //! | `resolve`, `name_cache`              | LOOKUP, and fused's own cache    |
 //! | `dotdot`, `open_parents`, `dir_tree` | keeping ".." safe and correct    |
+//! | `self_move`                          | refusing a rename that can hang  |
 
 mod dir_tree;
 mod dotdot;
 pub(super) mod name_cache;
 pub(super) mod open_parents;
 mod resolve;
+pub(super) mod self_move;
