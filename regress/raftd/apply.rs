@@ -49,6 +49,7 @@ mod masked_apply;
 mod member;
 mod minfree;
 mod paths;
+mod plain_modes;
 mod quota;
 mod revoked;
 mod service;

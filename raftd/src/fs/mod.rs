@@ -37,7 +37,7 @@
 //! | log format | `op`, `batch`, `payload` |
 //! | execution | `apply`, `dispatch`, `execution`, `effects`, `error` |
 //! | directories | `dirent`, `namespace`, `rename`, `orphan`, `path`, `transaction`, `staging` |
-//! | attributes | `inode`, `setattr`, `xattr`, `acl` |
+//! | attributes | `inode`, `setattr`, `xattr`, `acl`, `plain_mode` |
 //! | file data | `contents`, `data_queue`, `file`, `fallocate`, `extent`, `trim` |
 //! | space accounting | `superblock`, `capacity`, `file_limit`, `minfree`, `quota`, `overwrite`, `recount` |
 //! | snapshots | `snapshot` |
@@ -84,6 +84,7 @@ pub mod orphan;
 pub mod overwrite;
 pub mod path;
 pub mod payload;
+pub mod plain_mode;
 pub mod quota;
 pub mod recount;
 pub mod rekey;

@@ -102,7 +102,7 @@ impl Execution<'_, '_> {
 
 /// Checks that `cred` may make these changes.  `cred.gid` is the one group of the caller that
 /// matters for them, which fused has chosen.
-fn check_owner(inode: &Inode, set: &SetAttr, cred: Cred) -> Result<(), FsError> {
+pub(super) fn check_owner(inode: &Inode, set: &SetAttr, cred: Cred) -> Result<(), FsError> {
     if cred.uid == 0 {
         return Ok(());
     }

@@ -357,7 +357,7 @@ fn decode_new_acl(value: &[u8]) -> Result<Acl, FsError> {
 }
 
 /// Decodes a stored ACL.  It was validated when it was set, so an error means corruption.
-fn decode_stored_acl(value: &[u8]) -> MetaResult<Acl> {
+pub(super) fn decode_stored_acl(value: &[u8]) -> MetaResult<Acl> {
     Acl::decode(value).map_err(|_| MetaError::Corrupt("acl"))
 }
 
