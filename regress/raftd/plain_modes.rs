@@ -165,7 +165,8 @@ fn for_random_acls(check: impl Fn(&mut Tree, InodeNo)) {
 #[test]
 fn no_user_gets_more_than_on_linux() {
     for_random_acls(|t, ino| {
-        let (plain, linux) = (t.plain(ino), t.on_linux(ino));
+        let plain = t.plain(ino);
+        let linux = t.on_linux(ino);
         for request in Request::all().filter(|it| it.passes_mode(&plain)) {
             assert!(request.passes_on_linux(&linux), "{request:?} {linux:?}");
         }
@@ -176,7 +177,8 @@ fn no_user_gets_more_than_on_linux() {
 #[test]
 fn a_bit_is_cleared_only_if_it_would_leak() {
     for_random_acls(|t, ino| {
-        let (plain, linux) = (t.plain(ino), t.on_linux(ino));
+        let plain = t.plain(ino);
+        let linux = t.on_linux(ino);
         let cleared = linux.0.mode & !plain.mode;
         // A named entry for the file's own group could add to its bits, but is not used.
         let names_group = |e: &AclEntry| e.tag == GROUP && e.id == plain.gid;
@@ -197,7 +199,8 @@ fn a_bit_is_cleared_only_if_it_would_leak() {
 #[test]
 fn a_chmod_to_the_plain_mode_widens_nothing() {
     for_random_acls(|t, ino| {
-        let (plain, linux) = (t.plain(ino), t.on_linux(ino));
+        let plain = t.plain(ino);
+        let linux = t.on_linux(ino);
         t.set_access(ino, Some(plain.mode & 0o7777), None);
         assert_eq!(t.plain(ino).mode & !plain.mode, 0, "{linux:?}");
         let after = t.on_linux(ino);

@@ -27,24 +27,30 @@ use super::xattr::decode_stored_acl;
 use common::fs::{Attr, Cred, FsError, InodeNo, SetAttr};
 use common::xattr::ACL_ACCESS;
 
-/// The inode `ino` of `tree`, with its plain mode.
-fn load(tree: &Tree, ino: InodeNo) -> OpResult<Inode> {
-    let mut inode = tree.inode(ino)?;
-    match tree.xattr(ino, ACL_ACCESS) {
-        Ok(acl) => inode.mode &= !decode_stored_acl(acl)?.unsafe_bits(inode.uid, inode.gid),
-        Err(OpError::Fs(FsError::NoAttr)) => (),
-        Err(e) => return Err(e),
+/// Gives `inode`, which is `ino` in `tree`, its plain mode.  Returns whether it has an ACL.
+fn restrict(tree: &Tree, ino: InodeNo, inode: &mut Inode) -> OpResult<bool> {
+    if inode.xattrs == 0 {
+        return Ok(false);
     }
-    Ok(inode)
+    let acl = match tree.xattr(ino, ACL_ACCESS) {
+        Err(OpError::Fs(FsError::NoAttr)) => return Ok(false),
+        found => decode_stored_acl(found?)?,
+    };
+    inode.mode &= !acl.unsafe_bits(inode.uid, inode.gid);
+    Ok(true)
 }
 
 /// The attributes of the inode `ino` of `tree`, with its plain mode.
 pub fn getattr(tree: &Tree, ino: InodeNo) -> OpResult<Attr> {
-    Ok(load(tree, ino)?.attr(ino))
+    let mut inode = tree.inode(ino)?;
+    restrict(tree, ino, &mut inode)?;
+    Ok(inode.attr(ino))
 }
 
-/// Whether the plain mode denies `cred` the write permission that `set` needs.  That concerns only
-/// a touch, which apply checks against the stored mode.
+/// Whether the inode has an ACL, and its plain mode denies `cred` the write permission that `set`
+/// needs.  That concerns only a touch, which apply checks against the stored mode.
 pub fn denies(tree: &Tree, ino: InodeNo, set: &SetAttr, cred: Cred) -> OpResult<bool> {
-    Ok(check_owner(&load(tree, ino)?, set, cred) == Err(FsError::NoPermission))
+    let mut inode = tree.inode(ino)?;
+    let has_acl = restrict(tree, ino, &mut inode)?;
+    Ok(has_acl && check_owner(&inode, set, cred) == Err(FsError::NoPermission))
 }

@@ -21,8 +21,9 @@ use super::channel::Reader;
 use super::request::Request;
 use super::{Client, FsResult};
 use crate::env::task::spawn_thread;
-use crate::fs::inode;
 use crate::fs::inode_set::InodeSet;
+use crate::fs::snapshot::Tree;
+use crate::fs::{inode, plain_mode};
 use crate::raft::proposer::BatchTimer;
 use bytes::Bytes;
 use common::fs::{Attr, Cred, FsError, InodeNo, ReqId};
@@ -218,12 +219,17 @@ impl Client {
 
     /// Prepares attributes for a reply: maps the inode number to the mount's, and records that the
     /// kernel knows the inode and needs its invalidations.  If it did not before, the attributes
-    /// are read again, because a change since the caller read them has sent no invalidation.
+    /// are read again, because a change since the caller read them has sent no invalidation.  OpenBSD
+    /// gets the plain mode.
     pub(super) fn to_local_attr(&self, mut attr: Attr) -> Attr {
         if self.known.lock().add(attr.ino) {
             attr = inode::getattr(&self.mounts.view(), attr.ino).unwrap_or(attr);
         }
-        attr.ino = self.to_local_ino(attr.ino).unwrap_or(attr.ino);
+        let ino = attr.ino;
+        self.restrict_mode(&mut attr, || {
+            plain_mode::getattr(&Tree::live(&self.mounts.view()), ino).ok()
+        });
+        attr.ino = self.to_local_ino(ino).unwrap_or(ino);
         attr
     }
 

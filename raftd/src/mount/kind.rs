@@ -51,6 +51,11 @@ impl ClientKind {
         matches!(self, ClientKind::Fused(_, Kernel::Linux))
     }
 
+    /// Whether the client takes the mode of a file with an ACL as Linux means it.
+    pub fn knows_acls(&self) -> bool {
+        !matches!(self, ClientKind::Fused(_, Kernel::OpenBsd))
+    }
+
     /// Whether ownership, the sticky bit and the set-group-ID bit are checked before a request
     /// arrives.  OpenBSD leaves them to dfsd.  dfsctl acts as root, which passes all these checks.
     pub fn kernel_checks(&self) -> bool {

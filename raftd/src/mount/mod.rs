@@ -45,6 +45,7 @@
 //! | `mapping_conflicts` | files that two mounts change through mappings, without write locks |
 //! | `dir_locks` | the locks on directories, which only the kernel knows |
 //! | `group` | the group of a new inode |
+//! | `plain_mode` | files with ACLs, for a kernel that knows none |
 //! | `copy` | mutations that need copies of extents for a snapshot |
 //! | `snapshot` | reads of snapshots, for the snapshot mount and for dfsctl |
 //! | `pending` | accepted mutations that are not applied yet |
@@ -92,6 +93,7 @@ mod multi_entry;
 mod open;
 mod orphan;
 mod pending;
+mod plain_mode;
 pub mod prospect;
 mod read;
 mod read_lease;

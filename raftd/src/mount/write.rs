@@ -95,6 +95,9 @@ impl Client {
             Ok(op) => op,
             Err(e) => return self.reply(id, 0, Err(e)),
         };
+        if let Err(e) = self.check_plain_mode(&op) {
+            return self.reply(id, 0, Err(e));
+        }
         self.choose_group(&mut op);
         if self.is_under_lost_lock(&op) {
             return self.reply(id, 0, Err(FsError::Io));

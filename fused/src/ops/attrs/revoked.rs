@@ -30,7 +30,7 @@ use crate::ops::{Caller, OnResume, Ops, Reply};
 use crate::state::access::{Access, is_permitted};
 use crate::util::lock;
 use common::fs::{FsError, InodeNo};
-use common::msg::FsOp;
+use common::msg::{FsOp, Kernel};
 use common::xattr::ACL_ACCESS;
 use nix::errno::Errno;
 
@@ -81,7 +81,11 @@ impl Ops {
             let name = ACL_ACCESS.to_vec();
             let op = FsOp::Getxattr { ino, name };
             ops.request(caller.cred, op, move |ops, acl| {
-                let acl = acl.data.to_vec();
+                // OpenBSD has checked the mode alone, which raftd restricts to what the ACL grants.
+                let acl = match ops.kernel {
+                    Kernel::Linux => acl.data.to_vec(),
+                    Kernel::OpenBsd => Vec::new(),
+                };
                 let is_revoked = move |is_member: IsMember| {
                     // If the groups are unknown, the result of the kernel stands.
                     let is_member = |group| is_member(group).or(Some(true));

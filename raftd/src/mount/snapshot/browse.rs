@@ -20,7 +20,7 @@
 use super::reader::{Reader, read_error};
 use super::{Answer, answer, entry};
 use crate::fs::snapshot::{self, Snapshot, Tree};
-use crate::fs::{Change, OpResult};
+use crate::fs::{Change, OpResult, plain_mode};
 use crate::meta::View;
 use crate::mount::read::data;
 use crate::mount::{Client, FsResult};
@@ -58,7 +58,7 @@ impl Client {
         if !is_given(op.describe().ino) {
             return Err(FsError::Stale.into());
         }
-        let reply = match *op {
+        let mut reply = match *op {
             FsOp::Lookup { parent, ref name } => entry(self.lookup_shown(parent, name)?),
             FsOp::Walk { dir, ref names } => {
                 let step = |at: Attr, name: &Vec<u8>| {
@@ -107,7 +107,24 @@ impl Client {
             }
             _ => return Err(FsError::ReadOnly.into()),
         };
+        match &mut reply {
+            FsRep::Attr(attr) | FsRep::Entry { attr, .. } | FsRep::Opened { attr, .. } => {
+                self.restrict_shown_mode(attr);
+            }
+            FsRep::Dirents { entries, .. } => {
+                let attrs = entries.iter_mut().filter_map(|it| it.attr.as_deref_mut());
+                attrs.for_each(|attr| self.restrict_shown_mode(attr));
+            }
+            _ => (),
+        }
         Ok((reply, Bytes::new()))
+    }
+
+    /// Gives `attr` the plain mode that the inode has in its snapshot, if this client needs that.
+    fn restrict_shown_mode(&self, attr: &mut Attr) {
+        let reader = Reader::new(self, attr.ino);
+        let read = |tree: &Tree| plain_mode::getattr(tree, reader.ino);
+        self.restrict_mode(attr, || reader.with_tree(read).ok());
     }
 
     /// The directory that this mount shows of a snapshot.  Symbolic links are not followed.
