@@ -34,6 +34,9 @@ impl LockRange {
     pub const FLOCK: LockRange = LockRange::new(1 << 63, 1 << 63);
     /// Conflicts with both kinds, as the lock of `dfsctl lock` does.
     pub const WHOLE_AND_FLOCK: LockRange = LockRange::new(0, LockRange::FLOCK.end);
+    /// What an OpenBSD mount locks while it has the file open.  Its extra byte tells it from the
+    /// lock of a command.
+    pub const OPEN: LockRange = LockRange::new(0, LockRange::FLOCK.end + 1);
     /// The byte that a mount locks, shared, while it executes the file.
     pub const EXEC: LockRange = LockRange::new(u64::MAX, u64::MAX);
     /// The bytes of an SQLite write-ahead log that a mount locks while it uses the database.

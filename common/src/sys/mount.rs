@@ -71,9 +71,6 @@ pub const CACHES_NAMES: bool = cfg!(target_os = "linux");
 /// Whether the kernel tells a FUSE server that a write is the writeback of a mapping.
 pub const MARKS_WRITEBACK: bool = cfg!(target_os = "linux");
 
-/// Whether the kernel can pass file locks to a FUSE server.
-pub const SENDS_LOCKS: bool = cfg!(target_os = "linux");
-
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MountFlags {
     pub read_only: bool,

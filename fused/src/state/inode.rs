@@ -144,6 +144,8 @@ pub struct Inode<W> {
     attr_valid: bool,
     /// OpenBSD: the kernel has sent a GETATTR since its last FORGET.
     has_vnode: bool,
+    /// OpenBSD: the directory in which the kernel has last found it.
+    pub directory: Option<InodeNo>,
     active: Option<Box<Active<W>>>,
 }
 
@@ -179,6 +181,7 @@ impl<W> Inode<W> {
             last_attr: None,
             attr_valid: false,
             has_vnode: false,
+            directory: None,
             active: None,
         })
     }

@@ -133,6 +133,8 @@ pub enum FenceTarget {
     Nobody,
     /// The holder is not known, so any process may be it.
     Everybody,
+    /// Any process of the handle's user may be the holder, or any at all if that is root.
+    User,
 }
 
 /// A fact is replaced by saving the new one first, so a successor may find both.

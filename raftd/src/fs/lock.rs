@@ -48,6 +48,8 @@ use std::time::Duration;
 
 /// The first cluster version in which the locks of commands pass to a node's next session.
 const COMMAND_LOCKS_SINCE: u16 = 17;
+/// The first cluster version in which the log may have a lock on `LockRange::OPEN`.
+pub const OPEN_LOCKS_SINCE: u16 = 20;
 /// Set in `LockOwner::mount` for a client that is not a mount.
 pub const LOCAL_IDS: u64 = 1 << 63;
 /// The `LockOwner::id` of a hook's lock.  That of dfsctl lock is its key.
@@ -100,6 +102,16 @@ impl Lock {
         self.owner != other.owner
             && self.range.overlaps(&other.range)
             && (self.kind == LockKind::Exclusive || other.kind == LockKind::Exclusive)
+            && !self.admits(other)
+            && !other.admits(self)
+    }
+
+    /// Whether this is the lock of a command, and `other` an open lock on the same node.  The command
+    /// may open the file that is locked for it, and the log does not tell its opens from others.
+    fn admits(&self, other: &Lock) -> bool {
+        self.is_for_command()
+            && other.range == LockRange::OPEN
+            && other.owner.session == self.owner.session
     }
 }
 

@@ -19,6 +19,7 @@
 
 use super::{Client, FsResult, Mounts};
 use crate::env::clock::{Instant, sleep};
+use crate::fs::lock::OPEN_LOCKS_SINCE;
 use crate::fs::op::LockRequest;
 use crate::session::locks::{OnLoss, Requester};
 use common::fs::{FsError, InodeNo, ReqId};
@@ -220,8 +221,12 @@ impl Client {
 
     /// Returns `range`, but refuses the lock that keeps a running program from being overwritten if
     /// this node has `ahead yes`: losing any lock would lose the operations acknowledged early.
+    /// Beside an older release, an open lock becomes an ordinary one, which all nodes apply alike.
     fn range_to_lock(&self, range: LockRange) -> FsResult<LockRange> {
         match range {
+            LockRange::OPEN if self.mounts.store.cluster_version() < OPEN_LOCKS_SINCE => {
+                Ok(LockRange::WHOLE_AND_FLOCK)
+            }
             LockRange::EXEC if self.mounts.ahead.is_enabled() => Err(FsError::Unsupported),
             _ => Ok(range),
         }

@@ -42,7 +42,6 @@ use common::ctl::snapshot::CtlSnapshotTotals;
 use common::fs::NodeId;
 use common::getopt::shell_word;
 use common::log::reason;
-use common::sys::mount::SENDS_LOCKS;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -211,7 +210,7 @@ impl Node {
             .iter()
             .filter(|m| m.snapshots.is_none() && m.service.is_none());
         let kinds = live.map(|mount| {
-            if mount.local_lock || !SENDS_LOCKS {
+            if mount.local_lock {
                 LOCAL_LOCKS
             } else {
                 CLUSTER_LOCKS

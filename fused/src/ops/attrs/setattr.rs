@@ -109,7 +109,8 @@ impl Ops {
     }
 
     /// Continues `setattr` with the caller to send to raftd.  A truncation by path is first checked
-    /// for a revoked write permission.  On Linux, only ftruncate(2) comes with a handle.
+    /// for a revoked write permission, and takes OpenBSD's open lock.  Only Linux's ftruncate(2)
+    /// comes with a handle.
     fn setattr_as(
         &self,
         caller: Caller,
@@ -119,12 +120,15 @@ impl Ops {
         reply: Reply<AttrOut>,
     ) {
         let truncates_by_path = fh.is_none() && set.size.is_some();
-        let send = move |ops: &Ops, reply| ops.send_setattr(caller, ino, fh, set, reply);
-        if truncates_by_path {
-            self.unless_revoked(caller, (ino, WRITE), reply, send);
-        } else {
-            send(self, reply);
+        if !truncates_by_path {
+            return self.send_setattr(caller, ino, fh, set, reply);
         }
+        self.unless_revoked(caller, (ino, WRITE), reply, move |ops: &Ops, reply| {
+            ops.lock_truncation(ino, caller.cred, move |ops, locked| match locked {
+                Ok(()) => ops.send_setattr(caller, ino, fh, set, reply),
+                Err(e) => reply(Err(e)),
+            });
+        });
     }
 
     /// Sends a SETATTR to raftd.  Rejects a truncation after a lost lock instead, and skips one with

@@ -94,6 +94,11 @@ impl Appends {
         self.note_lookup(ino, 0);
     }
 
+    /// Whether an OPEN of `ino` has had O_APPEND.
+    pub fn is_appending(&self, ino: InodeNo) -> bool {
+        self.0.get(&ino).is_some_and(|it| it.appending.is_some())
+    }
+
     /// Forgets `ino` when its last handle is released.  The kernel releases all handles of a file
     /// together.
     pub fn note_release(&mut self, ino: InodeNo) {

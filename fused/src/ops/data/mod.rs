@@ -97,6 +97,11 @@ impl Data {
         self.open_cache.invalidate_all(index);
     }
 
+    /// Whether OpenBSD has `ino` open with O_APPEND.
+    pub fn is_appending(&self, ino: InodeNo) -> bool {
+        self.appends.is_appending(ino)
+    }
+
     pub fn writebacks(&self) -> usize {
         self.writebacks
     }

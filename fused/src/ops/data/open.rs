@@ -157,7 +157,7 @@ impl Ops {
             return reply(Err(Errno::EROFS));
         }
         if let Some(opened) = self.take_preopened(pid, ino, flags) {
-            return reply(Ok(opened));
+            return self.reply_to_open((ino, opened), cred, flags, reply);
         }
         let has_found = lock(&self.state).may_have_found(pid, ino);
         if let Err(e) = self.end_walk(pid, None, Errno::EIO) {
@@ -367,7 +367,7 @@ impl Ops {
                 ops.release(opened.fh);
                 return reply(Err(e));
             }
-            ops.protect_program((ino, opened.fh), cred, flags, move || reply(Ok(opened)));
+            ops.reply_to_open((ino, opened), cred, flags, reply);
         };
         // Only a handle that uses the page cache relies on the kernel's size.
         let active = state.inodes.if_active(ino);
@@ -382,6 +382,24 @@ impl Ops {
         } else {
             self.begin_size_check(pid, ino, ticket, then);
         }
+    }
+
+    /// Replies to an OPEN once the mount has the locks that it takes for such a handle.
+    fn reply_to_open(
+        &self,
+        (ino, opened): (InodeNo, OpenOut),
+        cred: Cred,
+        flags: i32,
+        reply: Reply<OpenOut>,
+    ) {
+        let fh = opened.fh;
+        self.lock_opened((ino, fh), cred, flags, move |ops, locked| match locked {
+            Ok(()) => ops.protect_program((ino, fh), cred, flags, move || reply(Ok(opened))),
+            Err(e) => {
+                ops.release(fh);
+                reply(Err(e));
+            }
+        });
     }
 
     /// Whether a file that MKNOD has opened on OpenBSD still waits for the OPEN that follows.  The

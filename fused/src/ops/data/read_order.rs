@@ -68,7 +68,7 @@ impl Ops {
             buffered: true,
         };
         if self.kernel == Kernel::OpenBsd {
-            return self.read_to_end(read, self.interruptible_data(call, CallKind::PageRead, to));
+            return self.read_locked(read, self.interruptible_data(call, CallKind::PageRead, to));
         }
         let ops = self.clone();
         let range = at.offset..at.offset.saturating_add(size.into());
@@ -96,6 +96,33 @@ impl Ops {
             }
         });
         self.read_in_order(read, check);
+    }
+
+    /// Serves a READ on OpenBSD.  If it shows that the file needs an open lock, it is repeated under
+    /// that lock.
+    fn read_locked(self: &Arc<Self>, read: Read, reply: DataReply) {
+        let FilePos { ino, fh, offset } = read.at;
+        if offset != 0 {
+            return self.read_to_end(read, reply);
+        }
+        let ops = self.clone();
+        let check: DataReply = Box::new(move |result| {
+            let missing = result.ok().and_then(|data| ops.missing_read_lock(fh, data));
+            let Some(wanted) = missing else {
+                return reply(result);
+            };
+            let shared = ops.clone();
+            ops.take_open_lock(
+                (ino, fh),
+                read.cred,
+                wanted,
+                move |_, locked| match locked {
+                    Ok(()) => shared.read_to_end(read, reply),
+                    Err(e) => reply(Err(e)),
+                },
+            );
+        });
+        self.read_to_end(read, check);
     }
 
     /// Serves a READ from whose length the kernel takes the end of the file.  A short one of a file

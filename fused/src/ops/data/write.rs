@@ -232,7 +232,7 @@ impl Ops {
 
     /// Sends a write, or fails it if its process has lost a lock or its handle has an error.  It
     /// first waits if it relies on a lock whose lease has ended, or needs the guard of an SQLite
-    /// database (locks/sqlite.rs), and then starts over.
+    /// database (locks/sqlite.rs) or an open lock (locks/open_lock.rs), and then starts over.
     pub(super) fn admit_write(
         &self,
         mut state: Locked,
@@ -276,6 +276,11 @@ impl Ops {
         if let Some(e) = error.or_else(|| state.local_refusal(&self.mount, &op)) {
             drop(state);
             return self.fail_write(&write, e, reply);
+        }
+        if let Some(wanted) = self.missing_write_lock(&state, fh) {
+            drop(state);
+            let then = resume_write(cred, write, FsError::Io, reply);
+            return self.take_open_lock((ino, fh), cred, wanted, then);
         }
         if !write.mapped {
             state.note_log_write(ino, offset);

@@ -74,7 +74,7 @@ struct LockCall {
 }
 
 impl Ops {
-    /// Whether locks are cluster-wide, so that the kernel must send lock requests.
+    /// Whether locks are cluster-wide, so that Linux must send lock requests.
     pub fn shares_locks(&self) -> bool {
         !self.mount.local_lock
     }

@@ -27,7 +27,7 @@
 //! the file is open for reading and writing through a handle that a fenced process has opened.  The
 //! kernel is made to write such pages back before the fence ends.
 //!
-//! The locks that the mount takes for itself fence nothing.
+//! The locks that the mount takes for itself on Linux fence nothing.
 
 use super::fence_table::Suspect;
 use super::sqlite::GUARD_OWNER;
@@ -36,7 +36,7 @@ use crate::ops::{Caller, Locked, Ops, State, Ticket};
 use crate::state::saved::{FenceTarget, FirstLock, SavedFence};
 use crate::util::lock;
 use common::fs::{Fh, InodeNo};
-use common::msg::FencedHolder;
+use common::msg::{FencedHolder, Kernel};
 use common::sys::holder::{self, Holder};
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -203,7 +203,8 @@ impl Ops {
         then: impl FnOnce(&Ops) + Send + 'static,
     ) {
         let mut state = lock(&self.state);
-        if !state.locks.fences.has(fh) {
+        // On OpenBSD only the RELEASE ends a fence, and close(2) waits for that.
+        if self.kernel == Kernel::OpenBsd || !state.locks.fences.has(fh) {
             drop(state);
             return then(self);
         }

@@ -79,6 +79,7 @@ impl FencedHandle {
                 FenceTarget::Process(holder) => holders.extend([holder]),
                 FenceTarget::Nobody => {}
                 FenceTarget::Everybody => return Scope::Everybody,
+                FenceTarget::User => return Scope::Heirs(BTreeSet::new(), self.uid),
             }
         }
         if holders.is_empty() {

@@ -18,10 +18,12 @@
 //! reports all losses before it sends the next lease.
 
 use super::Locks;
+use super::open_lock::OpenLock;
 use crate::ops::{Locked, OnResume, Ops, State, Ticket};
 use crate::util::{boottime, lock};
 use common::fs::{Fh, FsError, InodeNo};
 use common::lock::EXEC_OWNER;
+use common::msg::Kernel;
 use std::time::{Duration, Instant};
 
 impl Locks {
@@ -38,12 +40,23 @@ impl Locks {
 }
 
 impl State {
+    /// Whether a program may rely on a lock on `ino`.
+    pub(super) fn relies_on_lock(&self, ino: InodeNo) -> bool {
+        match self.kernel {
+            Kernel::Linux => self.locks.owners.is_locked(ino),
+            Kernel::OpenBsd => self.has_open_lock(ino, OpenLock::Shared),
+        }
+    }
+
     /// Whether a request through `fh`, or with None through a mapping, relies on a lock that may
     /// be lost.  The log of an SQLite database relies on the locks of that database.
     pub(in crate::ops) fn is_lock_in_doubt(&self, ino: InodeNo, fh: Option<Fh>) -> bool {
         let owners = &self.locks.owners;
         if owners.is_empty() || self.locks.has_lease() {
             return false;
+        }
+        if self.kernel == Kernel::OpenBsd {
+            return self.relies_on_lock(ino);
         }
         let is_holder = |fh| owners.holders_through(ino, fh).any(|it| it != EXEC_OWNER);
         let database = self.sibling(ino, b"-wal", b"");

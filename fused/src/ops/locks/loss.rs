@@ -19,6 +19,7 @@ use crate::ops::{Ops, State};
 use crate::util::lock;
 use common::fs::{FsError, InodeNo};
 use common::lock::EXEC_OWNER;
+use common::msg::Kernel;
 
 impl State {
     /// Whether the dirty pages of `ino` may have been written under a lock that is lost.  A new
@@ -59,7 +60,7 @@ impl State {
     }
 
     fn fail_if_locked(&mut self, ino: InodeNo) {
-        if self.locks.owners.is_locked(ino) {
+        if self.relies_on_lock(ino) {
             // With exclusive locking, SQLite locks only the database itself.
             if let Some(wal) = self.sibling(ino, b"", b"-wal") {
                 self.fail_handles(wal);
@@ -70,8 +71,10 @@ impl State {
 
     /// Fences the processes of an owner and makes its handles fail, and then forgets its locks.
     fn lose_locks(&mut self, ino: InodeNo, owner: u64) {
-        // A running program loses only its protection.
-        if owner != EXEC_OWNER {
+        if self.kernel == Kernel::OpenBsd {
+            self.lose_open_lock(ino);
+        } else if owner != EXEC_OWNER {
+            // A running program loses only its protection.
             self.locks.unwritten.remove(ino, 0..u64::MAX);
             self.extend_guard(ino);
             self.fence_holders(ino, owner);

@@ -22,7 +22,8 @@
 //!   by the processes that may rely on it (fence.rs).
 //!
 //! owners.rs has the table.  The mount also takes locks of its own, for running programs (exec.rs)
-//! and for SQLite databases in WAL mode (sqlite.rs).
+//! and for SQLite databases in WAL mode (sqlite.rs).  OpenBSD sends no lock requests, so there it
+//! locks the files that are open instead (open_lock.rs).
 //!
 //! Locks on directories never arrive here, and can only be reported (directories.rs).
 
@@ -36,6 +37,7 @@ mod index;
 mod index_locks;
 mod lease;
 mod loss;
+mod open_lock;
 mod owners;
 mod sqlite;
 mod turn;
@@ -72,6 +74,8 @@ pub(super) struct Locks {
     lease: Option<(Duration, Saved)>,
     /// The deferred requests that wait for a lease.
     lease_waiters: Vec<ReqId>,
+    /// The timers that end the open locks of truncations.
+    truncations: HashMap<InodeNo, ReqId>,
     /// By the inode of an SQLite log.
     turns: HashMap<InodeNo, Turn>,
     pub(super) unwritten: Unwritten,

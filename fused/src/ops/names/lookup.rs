@@ -315,6 +315,9 @@ impl Ops {
         let out = state.prepare_lookup_attr(attr, as_of);
         let attr = &out.attr;
         state.cache_lookup(at, Some(attr.ino), as_of.index);
+        if self.kernel == Kernel::OpenBsd {
+            state.inodes.get_or_new(attr.ino).directory = Some(at.parent);
+        }
         let entry_ttl = self.note_name_sent(&mut state, at, attr, as_of);
         self.prune_if_needed(&mut state);
         drop(state);
