@@ -622,6 +622,20 @@ fn only_a_running_dfsctl_lock_puts_a_directory_in_use() {
     assert_eq!(users(&t), []);
 }
 
+#[test]
+fn a_command_admits_the_open_locks_of_its_own_node() {
+    let mut t = Tree::new();
+    let command = (0, lock::LOCAL_IDS, 7);
+    t.locks(command, 0, LockRange::WHOLE_AND_FLOCK, Exclusive);
+    t.locks(A, 0, LockRange::OPEN, Exclusive);
+    t.waits(B, 0, LockRange::OPEN, Shared);
+    t.waits(D, 0, LockRange::WHOLE, Shared);
+
+    t.locks(A, 1, LockRange::OPEN, Exclusive);
+    t.waits((1, lock::LOCAL_IDS, 8), 1, LockRange::WHOLE_AND_FLOCK, Exclusive);
+    t.locks(command, 1, LockRange::WHOLE_AND_FLOCK, Exclusive);
+}
+
 /// Whether the session can create a file.
 fn can_create(t: &mut Tree, session: usize) -> bool {
     let op = Op::Mkdir {
