@@ -632,7 +632,12 @@ fn a_command_admits_the_open_locks_of_its_own_node() {
     t.waits(D, 0, LockRange::WHOLE, Shared);
 
     t.locks(A, 1, LockRange::OPEN, Exclusive);
-    t.waits((1, lock::LOCAL_IDS, 8), 1, LockRange::WHOLE_AND_FLOCK, Exclusive);
+    t.waits(
+        (1, lock::LOCAL_IDS, 8),
+        1,
+        LockRange::WHOLE_AND_FLOCK,
+        Exclusive,
+    );
     t.locks(command, 1, LockRange::WHOLE_AND_FLOCK, Exclusive);
 }
 

@@ -15,7 +15,7 @@
 //! Appends from several nodes are all there, whole and in each writer's order.
 
 use super::Check;
-use crate::fault::{During, Fault, Result, expect};
+use crate::fault::{During, Fault, Result, expect, expect_error};
 use crate::files;
 use crate::node::is_openbsd;
 use crate::run::{Run, Trial, in_parallel};
@@ -154,12 +154,17 @@ fn positional(trial: &Trial) -> Result {
     } else {
         (open_appender()?, files::open(&path, mode)?)
     };
-    files::write_with(&remote, OFlag::O_APPEND, "remote\n")?;
+    let appended = files::write_with(&remote, OFlag::O_APPEND, "remote\n");
+    let is_shared = is_openbsd() && mode == OFlag::O_WRONLY && trial.variant.is_multiple_of(2);
+    // An open that fused has seen holds an exclusive open lock.
+    if is_openbsd() && !is_shared {
+        return expect_error("append on another node", appended, Errno::EBUSY);
+    }
+    appended?;
     let pwrite = |data, offset| {
         let written = plain.write_at(data, offset as u64).during("pwrite")?;
         expect("bytes written", written, 2)
     };
-    let is_shared = is_openbsd() && mode == OFlag::O_WRONLY;
     let expected = match pwrite(b"RE", HEADER.len()) {
         Err(fault) if is_shared && fault.errno == Some(Errno::EIO) => "MAilbox\nremote\nRElocal\n",
         result => result.map(|()| "MAilbox\nREmote\nlocal\n")?,

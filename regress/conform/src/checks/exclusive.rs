@@ -17,6 +17,7 @@
 use super::Check;
 use crate::fault::{During, Result, expect, expect_error};
 use crate::files;
+use crate::node::is_openbsd;
 use crate::run::{Run, Trial, in_parallel};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg, OFlag};
@@ -46,7 +47,6 @@ pub fn checks() -> Vec<Check> {
             "flock",
             "a lock excludes other nodes until it is released",
             |run| {
-                run.skip_on_openbsd("the kernel keeps locks local")?;
                 run.trials(
                     |trial| files::create(&trial.writer_dir.join("f"), "lock"),
                     locks,
@@ -86,7 +86,13 @@ fn locks(trial: &Trial) -> Result {
         locked.map_err(|(_, errno)| errno).during("flock")
     };
     let held = lock(&trial.writer_dir)?;
-    expect_error("second flock", lock(&trial.reader_dir), Errno::EWOULDBLOCK)?;
+    // On OpenBSD the open fails, and the lock lasts until the close.
+    let refusal = if is_openbsd() {
+        Errno::EBUSY
+    } else {
+        Errno::EWOULDBLOCK
+    };
+    expect_error("second flock", lock(&trial.reader_dir), refusal)?;
     held.unlock().map_err(|(_, errno)| errno).during("unlock")?;
     lock(&trial.reader_dir).map(drop)
 }

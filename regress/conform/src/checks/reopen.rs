@@ -18,6 +18,7 @@
 use super::{Check, Load};
 use crate::fault::{Result, expect_error};
 use crate::files::{self, expect_data};
+use crate::node::is_openbsd;
 use crate::run::{Run, Trial};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
@@ -148,7 +149,9 @@ fn attempt(run: &Run, trial: &Trial, change: Change, held: bool) -> Result {
     if held {
         run.pace(trial.reader);
         open_files.push(files::open(&path, OFlag::O_RDONLY)?);
-        if trial.variant % 3 == 1 {
+        // Its open lock would keep the other node from writing to the file.
+        let would_exclude = is_openbsd() && change == Change::Overwrite;
+        if trial.variant % 3 == 1 && !would_exclude {
             open_files.push(files::open(&path, OFlag::O_WRONLY)?);
         }
     }
