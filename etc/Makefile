@@ -23,6 +23,9 @@
 #	make deb ARCH=arm64
 #			cross-builds the package for arm64 (such as a Raspberry
 #			Pi) on amd64, or prints how to install the missing tools
+#	make openbsd	on Linux, fetches the missing tools and cross-builds an
+#			archive for OpenBSD 8.0 on amd64, in ../target.  It has
+#			the default PREFIX; openbsd/install is its installer
 #	make dist	the distfile of the port, from the last commit
 #
 # The directory of raftd and fused is compiled into dfsd: with another PREFIX
@@ -51,9 +54,10 @@ GRPID_OpenBSD =	yes
 # The command of the hook in the sample and the manual.
 RELOAD_Linux =	systemctl try-reload-or-restart nginx
 RELOAD_OpenBSD = rcctl reload httpd
-# The manual cites the README of the port, which bsd.port.mk installs itself.
+# The manual cites the README of the port.
 README_Linux =	dfsd/README.OpenBSD
 README_OpenBSD = pkg-readmes/dfsd
+README =	${PREFIX}/share/doc/${README_${SYSTEM}}
 
 # OpenBSD
 RCDIR =		/etc/rc.d
@@ -77,11 +81,11 @@ FILL =		sed -e 's,/usr/local,${PREFIX},g' \
 
 .PHONY: all install install-common install-Linux install-OpenBSD
 .PHONY: uninstall uninstall-common uninstall-Linux uninstall-OpenBSD
-.PHONY: built deb dist
+.PHONY: built deb openbsd dist
 .NOTPARALLEL:
 
 all:
-	@echo "make install, uninstall, deb or dist" && exit 1
+	@echo "make install, uninstall, deb, openbsd or dist" && exit 1
 
 # dfsd itself knows best where it will look for the others.
 built:
@@ -125,6 +129,10 @@ install-common:
 		to=${DESTDIR}${MANDIR}/man$${f##*.}/$$f; \
 		rm -f $$to; ${FILL} ../man/$$f >$$to; chmod 644 $$to; \
 	done; \
+	to=${DESTDIR}${README}; mkdir -p $${to%/*}; rm -f $$to; \
+	${FILL} -e 's,$${PKGSTEM},dfsd,g' -e 's,$${SYSCONFDIR},/etc,g' \
+	    -e 's,$${TRUEPREFIX},${PREFIX},g' \
+	    ports/sysutils/dfsd/pkg/README >$$to; chmod 644 $$to; \
 	to=${DESTDIR}${EXAMPLEDIR}/dfsd.conf; rm -f $$to; \
 	sed -e 's,grpid no,grpid ${GRPID_${SYSTEM}},' \
 	    -e 's,${RELOAD_Linux},${RELOAD_${SYSTEM}},' examples/dfsd.conf >$$to; \
@@ -150,10 +158,6 @@ install-Linux:
 		to=${DESTDIR}${UNITDIR}/$$f; \
 		rm -f $$to; ${FILL} systemd/$$f >$$to; chmod 644 $$to; \
 	done; \
-	to=${DESTDIR}${DOCDIR}/README.OpenBSD; rm -f $$to; \
-	${FILL} -e 's,$${PKGSTEM},dfsd,g' -e 's,$${SYSCONFDIR},/etc,g' \
-	    -e 's,$${TRUEPREFIX},${PREFIX},g' \
-	    ports/sysutils/dfsd/pkg/README >$$to; chmod 644 $$to; \
 	ln -sf ${SBINDIR}/mount_dfs ${DESTDIR}${HELPERDIR}/mount.dfs
 
 uninstall: uninstall-${SYSTEM} uninstall-common
@@ -167,7 +171,7 @@ uninstall-common:
 		rm -f ${DESTDIR}${MANDIR}/man$${f##*.}/$$f; \
 	done
 	@rm -f ${DESTDIR}${EXAMPLEDIR}/dfsd.conf ${DESTDIR}${DOCDIR}/CHANGELOG.md \
-	    ${DESTDIR}${DOCDIR}/openbsd-faults.txt \
+	    ${DESTDIR}${DOCDIR}/openbsd-faults.txt ${DESTDIR}${README} \
 	    ${DESTDIR}${BASHDIR}/dfsctl ${DESTDIR}${ZSHDIR}/_dfsctl \
 	    ${DESTDIR}${EXAMPLEDIR}/dfsctl.ksh ${DESTDIR}${EXAMPLEDIR}/dfsd.rules.yml
 	@for d in ${DESTDIR}${LIBEXECDIR} ${DESTDIR}${EXAMPLEDIR} \
@@ -181,12 +185,14 @@ uninstall-OpenBSD:
 uninstall-Linux:
 	@for f in ${UNITS}; do rm -f ${DESTDIR}${UNITDIR}/$$f; done
 	@rm -f ${DESTDIR}${RESTARTDIR}/dfsd.service ${DESTDIR}${LIBEXECDIR}/unitctl \
-	    ${DESTDIR}${HELPERDIR}/mount.dfs ${DESTDIR}${DOCDIR}/README.OpenBSD \
-	    ${DESTDIR}${DATADIR}/needs-dfsd.conf
+	    ${DESTDIR}${HELPERDIR}/mount.dfs ${DESTDIR}${DATADIR}/needs-dfsd.conf
 	@rmdir ${DESTDIR}${DATADIR} 2>/dev/null || :
 
 deb:
 	@sh debian/build
+
+openbsd:
+	@sh openbsd/build
 
 dist:
 	@set -e; cd ..; \
