@@ -60,7 +60,7 @@ use crate::state::inode::Inodes;
 use crate::state::invalidate::Invalidations;
 use crate::state::read_lease::ReadLease;
 use crate::state::ttl::Ttl;
-use crate::util::{lock, spawn};
+use crate::util::spawn;
 use common::conf::Mount;
 use common::fs::{Attr, Cred, Fh, FsError, InodeNo, ReqId};
 use common::msg::{CacheGrant, FsRep, Kernel};
