@@ -27,6 +27,8 @@ use nix::sys::stat::{FchmodatFlags, Mode, SFlag, UtimensatFlags};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, LinkatFlags, Uid, UnlinkatFlags};
 use std::os::fd::{IntoRawFd, OwnedFd};
+use std::path::PathBuf;
+use std::sync::Arc;
 
 /// The fields of stat(2) that the tests check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,11 +51,11 @@ pub struct Space {
     pub name_max: u64,
 }
 
-/// System calls on one mount; paths are relative to it.
-pub trait Client: Sync {
+/// System calls on one mount; paths are relative to it.  `R` is the handle of its raftd.
+pub trait Client<R = Arc<MockRaftd>>: Sync {
     type File: Send + Sync;
 
-    fn raftd(&self) -> &MockRaftd;
+    fn raftd(&self) -> &R;
     fn open(&self, path: &str, flags: OFlag, mode: u32) -> Result<Self::File>;
     fn close(&self, file: Self::File) -> Result<()>;
     fn read(&self, file: &Self::File, buf: &mut [u8]) -> Result<usize>;
@@ -151,11 +153,31 @@ fn mode(mode: u32) -> Mode {
     Mode::from_bits_truncate(mode as nix::sys::stat::mode_t)
 }
 
-impl Client for Mount {
+/// A mount on this machine's kernel.
+pub trait Native: Sync {
+    type Raftd;
+
+    fn server(&self) -> &Self::Raftd;
+    fn path(&self, name: &str) -> PathBuf;
+}
+
+impl Native for Mount {
+    type Raftd = Arc<MockRaftd>;
+
+    fn server(&self) -> &Arc<MockRaftd> {
+        &self.raftd
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        Mount::path(self, name)
+    }
+}
+
+impl<M: Native> Client<M::Raftd> for M {
     type File = OwnedFd;
 
-    fn raftd(&self) -> &MockRaftd {
-        &self.raftd
+    fn raftd(&self) -> &M::Raftd {
+        self.server()
     }
 
     fn open(&self, path: &str, flags: OFlag, bits: u32) -> Result<OwnedFd> {

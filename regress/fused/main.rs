@@ -14,6 +14,8 @@
 
 //! Tests of the real fused binary, between a kernel and a mock of raftd (raftd.rs).  The kernel is
 //! either this machine's, through a FUSE mount, or a simulation of OpenBSD's (kernel.rs, vnode.rs).
+//! Only joined.rs uses the real raftd.
+//!
 //! A real mount needs root and /dev/fuse, and root needs the user _dfsd.  A test prints SKIPPED if
 //! it lacks one of these.
 
@@ -27,6 +29,7 @@ mod attr_readers;
 mod cache_lease;
 mod client;
 mod close_to_open;
+mod cluster;
 mod coherence;
 mod devices;
 mod dotdot;
@@ -36,14 +39,17 @@ mod faults;
 mod grants;
 mod groups;
 mod init;
+mod joined;
 mod kernel;
 mod malformed;
 mod mapped;
+mod node;
 mod openbsd;
 mod openbsd_append;
 mod posix;
 mod raftd;
 mod read_lease;
+mod relay;
 mod script;
 mod sysctl_lock;
 mod takeover;
@@ -54,7 +60,7 @@ mod xattr;
 
 use common::conf::{Mount as Conf, MountId};
 use common::fs::IO_MAX;
-use common::imsg::Imsgbuf;
+use common::imsg::{Imsgbuf, Message};
 use common::msg::{
     BULK_BUF, CONTROL_BUF, ChannelKind, FusedToParent, Kernel, PARENT_FRAME_MAX, ParentToFused,
 };
@@ -73,6 +79,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Duration, Instant};
 use vnode::Simulated;
+
+/// The order of the two channels between a fused and raftd in an array.
+const CHANNELS: [ChannelKind; 2] = [ChannelKind::Control, ChannelKind::Bulk];
 
 /// Write-locked while a program is spawned.  The child closes its copies of all tests' descriptors,
 /// and each close sends FLUSH to fused.
@@ -149,6 +158,35 @@ impl Default for Options {
             dirty: false,
             async_append: false,
             wait: false,
+        }
+    }
+}
+
+impl Options {
+    fn conf(&self, point: PathBuf) -> Conf {
+        Conf {
+            id: MountId(1),
+            point,
+            subtree: "/".into(),
+            read_only: self.read_only,
+            timeout: self.timeout,
+            nosuid: true,
+            nodev: true,
+            noexec: false,
+            noatime: self.noatime,
+            grpid: false,
+            strict: self.strict,
+            dirty: self.dirty,
+            maxage: None,
+            local_lock: false,
+            service: None,
+            async_close: false,
+            async_append: self.async_append,
+            ahead: self.ahead && !self.strict,
+            snapshots: None,
+            auto: true,
+            fence_mount: false,
+            wait: self.wait,
         }
     }
 }
@@ -307,63 +345,56 @@ impl Fused {
                 MockRaftd::new(control, bulk, dir.join("backing"), caches_names, gets_ttls)
             }
         };
-        let (ours, theirs) = socketpair().unwrap();
-        let log = File::create(dir.join("log")).unwrap();
-        // The shell moves the socket to descriptor 3, where fused expects it.
-        let mut child = Command::new("/bin/sh");
-        let child = child
-            .args(["-c", "exec \"$0\" -d 3<&0 0</dev/null"])
-            .arg(built!("CARGO_BIN_EXE_fused"))
-            .stdin(Stdio::from(theirs))
-            .stderr(Stdio::from(log));
-        let child = start(child).unwrap();
-        let mut parent = Imsgbuf::new(ours, PARENT_FRAME_MAX);
-        parent.allow_fdpass();
-        let conf = Conf {
-            id: MountId(1),
-            point: dir.join("mnt"),
-            subtree: "/".into(),
-            read_only: options.read_only,
-            timeout: options.timeout,
-            nosuid: true,
-            nodev: true,
-            noexec: false,
-            noatime: options.noatime,
-            grpid: false,
-            strict: options.strict,
-            dirty: options.dirty,
-            maxage: None,
-            local_lock: false,
-            service: None,
-            async_close: false,
-            async_append: options.async_append,
-            ahead: options.ahead && !options.strict,
-            snapshots: None,
-            auto: true,
-            fence_mount: false,
-            wait: options.wait,
+        let saved_state = match session {
+            Session::None => None,
+            Session::First(object) => Some((object, false)),
+            Session::Successor(object, _) => Some((object, true)),
         };
-        let mut send = |msg, fd| parent.compose(&msg, 0, fd, &[]).unwrap();
-        send(ParentToFused::ReconfMount(conf), None);
-        let channel = ChannelKind::Control;
-        send(ParentToFused::SocketIpc { channel }, Some(control_peer));
-        let channel = ChannelKind::Bulk;
-        send(ParentToFused::SocketIpc { channel }, Some(bulk_peer));
-        send(ParentToFused::FuseFd(kernel), Some(device));
-        if let Some(lookups) = lookups {
-            send(ParentToFused::LookupFd, Some(lookups));
-        }
-        if let Session::First(saved_state) | Session::Successor(saved_state, _) = session {
-            let is_successor = matches!(session, Session::Successor(..));
-            send(
-                ParentToFused::SavedStateFd { is_successor },
-                saved_state.try_clone().ok(),
-            );
-        }
-        send(ParentToFused::Startup, None);
-        parent.flush_blocking().unwrap();
+        let conf = options.conf(dir.join("mnt"));
+        let mut fused = Fused::spawn(dir);
+        fused.connect([control_peer, bulk_peer]);
+        fused.promote(conf, (device, kernel), lookups, saved_state);
+        (fused, raftd)
+    }
+
+    /// Executes a fused, which then waits for `connect` and `promote`.
+    fn spawn(dir: PathBuf) -> Fused {
+        let (child, parent) = spawn_child(built!("CARGO_BIN_EXE_fused").as_ref(), &dir.join("log"));
         let parent = Some(parent);
-        (Fused { dir, child, parent }, raftd)
+        Fused { dir, child, parent }
+    }
+
+    fn send(&mut self, msg: ParentToFused, fd: Option<OwnedFd>) {
+        let parent = self.parent.as_mut().unwrap();
+        parent.compose(&msg, 0, fd, &[]).unwrap();
+        parent.flush_blocking().unwrap();
+    }
+
+    /// Sends fused its ends of the channels to raftd.
+    fn connect(&mut self, sockets: [OwnedFd; 2]) {
+        for (channel, socket) in CHANNELS.into_iter().zip(sockets) {
+            self.send(ParentToFused::SocketIpc { channel }, Some(socket));
+        }
+    }
+
+    /// Makes fused serve a mount.  The flag in `saved_state` is set for a successor.
+    fn promote(
+        &mut self,
+        conf: Conf,
+        (device, kernel): (OwnedFd, Kernel),
+        lookups: Option<OwnedFd>,
+        saved_state: Option<(&OwnedFd, bool)>,
+    ) {
+        self.send(ParentToFused::ReconfMount(conf), None);
+        self.send(ParentToFused::FuseFd(kernel), Some(device));
+        if let Some(lookups) = lookups {
+            self.send(ParentToFused::LookupFd, Some(lookups));
+        }
+        if let Some((object, is_successor)) = saved_state {
+            let object = object.try_clone().unwrap();
+            self.send(ParentToFused::SavedStateFd { is_successor }, Some(object));
+        }
+        self.send(ParentToFused::Startup, None);
     }
 
     fn wait_ready(&mut self) {
@@ -396,6 +427,24 @@ impl Drop for Fused {
         }
         let _ = fs::remove_dir_all(&self.dir);
     }
+}
+
+/// Executes `program` as a child of dfsd, and returns it with its channel.
+fn spawn_child<Tx: Message, Rx: Message>(program: &Path, log: &Path) -> (Child, Imsgbuf<Tx, Rx>) {
+    let (ours, theirs) = socketpair().unwrap();
+    let log = File::create(log).unwrap();
+    // The shell moves the socket to descriptor 3, where the child expects it.
+    let mut command = Command::new("/bin/sh");
+    command
+        .args(["-c", "exec \"$0\" -d 3<&0 0</dev/null"])
+        .arg(program)
+        // raftd then needs less disk space, and fewer threads.
+        .envs([("DFSD_SEGMENT_MIB", "8"), ("DFSD_WORKERS", "1")])
+        .stdin(Stdio::from(theirs))
+        .stderr(Stdio::from(log));
+    let mut channel = Imsgbuf::new(ours, PARENT_FRAME_MAX);
+    channel.allow_fdpass();
+    (start(&mut command).unwrap(), channel)
 }
 
 fn channel_pair(bytes: usize) -> (OwnedFd, OwnedFd) {

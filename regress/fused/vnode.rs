@@ -102,10 +102,10 @@ struct Vnodes {
     locks: Locks,
 }
 
-/// A mount of the simulated kernel, with its mock raftd.
+/// A mount of the simulated kernel, by default with a mock raftd.
 #[derive(Clone)]
-pub struct Simulated {
-    pub raftd: Arc<MockRaftd>,
+pub struct Simulated<R = Arc<MockRaftd>> {
+    pub raftd: R,
     pub device: Arc<Device>,
     vnodes: Arc<Vnodes>,
     /// The effective user and group ID of the caller.
@@ -255,8 +255,8 @@ impl Drop for OpenFile {
     }
 }
 
-impl Simulated {
-    pub fn new(raftd: Arc<MockRaftd>, device: Arc<Device>) -> Simulated {
+impl<R: Clone + Send + Sync + 'static> Simulated<R> {
+    pub fn new(raftd: R, device: Arc<Device>) -> Self {
         let vnodes = Vnodes {
             device: device.clone(),
             table: Mutex::default(),
@@ -697,10 +697,10 @@ const NOTHING: Stat = Stat {
     mtime: (0, 0),
 };
 
-impl Client for Simulated {
+impl<R: Clone + Send + Sync + 'static> Client<R> for Simulated<R> {
     type File = OpenFile;
 
-    fn raftd(&self) -> &MockRaftd {
+    fn raftd(&self) -> &R {
         &self.raftd
     }
 
