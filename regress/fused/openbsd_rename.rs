@@ -34,6 +34,13 @@ fn make_path(m: &Simulated, path: &str) {
     m.raftd.mkdir(path);
 }
 
+/// Like `make_path`, with lasting vnodes.  The GETATTR of a new one tells a lookup from a rename.
+fn make_known_path(m: &Simulated, path: &str) {
+    make_path(m, path);
+    m.keep_vnodes();
+    m.stat(path).unwrap();
+}
+
 /// The calls of mv(1) that move `from` into the directory `dir`.  `between` is called just before
 /// the kernel locks the source.
 fn mv_while(m: &Simulated, from: &str, dir: &str, between: impl FnOnce()) -> Result<()> {
@@ -204,7 +211,7 @@ fn mkdir_p_and_rm_r_succeed() {
 #[test]
 fn similar_calls_are_not_refused() {
     on_openbsd(|m| {
-        make_path(m, "a/b");
+        make_known_path(m, "a/b");
         m.chmod("/", 0o755).unwrap();
         let mut user = m.clone();
         user.uid = 1000;
@@ -233,7 +240,7 @@ fn similar_calls_are_not_refused() {
 #[test]
 fn the_false_refusal_ends_with_a_retry() {
     on_openbsd(|m| {
-        make_path(m, "a/b");
+        make_known_path(m, "a/b");
         m.node("./a").unwrap();
         assert_eq!(m.mkdir("./a/b/a", 0o755), Err(Errno::EINVAL));
         assert_eq!(m.mkdir("./a/b/a", 0o755), Ok(()));
