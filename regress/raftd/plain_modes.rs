@@ -19,7 +19,7 @@ use common::acl::{self, AclEntry, GROUP, GROUP_OBJ, MASK, UNDEFINED_ID, USER_OBJ
 use common::snapshot::SnapshotKind;
 use raftd::fs::{plain_mode, snapshot, xattr};
 
-/// The IDs of all users, and of all groups.
+/// The IDs of the users and groups that own files and are named in ACLs.
 const IDS: std::ops::Range<u32> = 1..4;
 const WRITE: u32 = 2;
 
@@ -33,7 +33,9 @@ struct Request {
 
 impl Request {
     fn all() -> impl Iterator<Item = Request> {
-        let callers = IDS.flat_map(|uid| (0..8).map(move |set| (uid, set << IDS.start)));
+        // One further user is never named.
+        let users = IDS.start..=IDS.end;
+        let callers = users.flat_map(|uid| (0..8).map(move |set| (uid, set << IDS.start)));
         callers.flat_map(|(uid, groups)| {
             (1..8).map(move |wanted| Request {
                 uid,
