@@ -45,6 +45,7 @@ mod malformed;
 mod mapped;
 mod node;
 mod openbsd;
+mod openbsd_acl;
 mod openbsd_append;
 mod openbsd_rename;
 mod posix;
