@@ -46,6 +46,7 @@ mod mapped;
 mod node;
 mod open_locks;
 mod openbsd;
+mod openbsd_acl;
 mod openbsd_append;
 mod openbsd_rename;
 mod posix;

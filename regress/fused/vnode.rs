@@ -494,7 +494,7 @@ impl<R: Clone + Send + Sync + 'static> Simulated<R> {
     }
 
     /// chdir(2).  Returns a process that has the new working directory.
-    pub fn chdir(&self, path: &str) -> Result<Simulated> {
+    pub fn chdir(&self, path: &str) -> Result<Self> {
         let dir = self.at(path)?;
         // The check for search permission.
         self.getattr(dir.node)?;
