@@ -33,11 +33,12 @@ mod grant;
 mod health;
 mod parent;
 
+pub use crate::sys::mount::Kernel;
 pub use claim::{Claim, MountKey};
 pub use describe::{Class, Description, Reads};
 pub use grant::CacheGrant;
 pub use health::{DIR_LOCKS_MAX, FENCED_MAX, FencedHolder, Hang};
-pub use parent::{FusedToParent, Kernel, ParentToFused, ParentToRaftd, RaftdToParent};
+pub use parent::{FusedToParent, ParentToFused, ParentToRaftd, RaftdToParent};
 
 use crate::fs::{
     Attr, Cookie, Cred, Dirent, Fallocate, FsError, IO_MAX, InodeNo, KillPriv, MountRoot, ReqId,

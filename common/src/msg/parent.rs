@@ -14,23 +14,12 @@
 
 //! The messages between the parent and its children raftd and fused.
 
-use super::{ChannelKind, MountKey};
+use super::{ChannelKind, Kernel, MountKey};
 use crate::conf::{Conf, Mount, MountId, Peer, Secret};
 use crate::ctl::{CtlAttach, CtlResult};
 use crate::hook::HookRule;
 use crate::imsg::message;
 use serde::{Deserialize, Serialize};
-
-/// The kind of kernel that a mount is attached to.  Only the parent chooses it, since a wrong value
-/// would turn permission checks off.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Kernel {
-    /// Caches names, attributes and data until they are invalidated.  Checks ownership, the sticky
-    /// bit and the set-group-ID bit.
-    Linux,
-    /// Asks every time, so fused has the caches.  Leaves those checks to dfsd.
-    OpenBsd,
-}
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[allow(clippy::large_enum_variant, reason = "these messages are rare")]

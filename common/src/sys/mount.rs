@@ -15,9 +15,9 @@
 //! The FUSE device, mount(2), unmount(2) and the mount table, for the parent.  Only `statfs` sends
 //! a request to a mount, which blocks on its fused.
 
-use crate::msg::Kernel;
 #[cfg(not(target_os = "openbsd"))]
 use nix::mount::{MntFlags, MsFlags, mount};
+use serde::{Deserialize, Serialize};
 #[cfg(target_os = "openbsd")]
 use std::ffi::CString;
 use std::ffi::OsStr;
@@ -25,6 +25,17 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+
+/// The kind of kernel that a mount is attached to.  Only the parent chooses it, since a wrong value
+/// would turn permission checks off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Kernel {
+    /// Caches names, attributes and data until they are invalidated.  Checks ownership, the sticky
+    /// bit and the set-group-ID bit.
+    Linux,
+    /// Asks every time, so fused has the caches.  Leaves those checks to dfsd.
+    OpenBsd,
+}
 
 /// This machine's kernel, which the parent names to its children.
 pub const KERNEL: Kernel = if cfg!(target_os = "openbsd") {
