@@ -251,22 +251,20 @@ fn a_change_outwaits_the_cache_of_a_disconnected_fused() {
     let Some(c) = Cluster::start() else { return };
     let relay = c.node_a.insert_relay();
     let stats = || relay.count(|op| matches!(op, FsOp::GetattrCurrent { .. }));
-    // A missing name renews the lease, and gets no TTL.
-    let renew_beyond = |end| {
-        wait_until("the lease is renewed", || {
-            assert!(c.a.device.call(Op::Lookup, 1, 0, b"none\0").is_err());
-            relay.lease_end() > end
-        })
-    };
     c.b.put("f", b"old").unwrap();
     let writer = c.b.open("f", OFlag::O_WRONLY, 0).unwrap();
-    let reader = c.a.open("f", READ, 0).unwrap();
-    wait_until("fstat needs no request", || {
-        renew_beyond(relay.lease_end());
-        let before = stats();
-        c.a.fstat(&reader).is_ok() && stats() == before
+    // A file that was just written gets no grant, and one that fused has cached gets no request.
+    wait_until("the attributes are granted", || {
+        c.a.reclaim();
+        relay.has_granted(c.a.stat("f").unwrap().ino)
     });
-    renew_beyond(relay.lease_end() + 2 * READ_LEASE_MAX);
+    let reader = c.a.open("f", READ, 0).unwrap();
+    // A missing name renews the lease, and gets no TTL.
+    let after_ttls = relay.lease_end() + 2 * READ_LEASE_MAX;
+    wait_until("the lease outlasts all TTLs", || {
+        assert!(c.a.device.call(Op::Lookup, 1, 0, b"none\0").is_err());
+        relay.lease_end() > after_ttls
+    });
 
     relay.cut();
     c.b.ftruncate(&writer, 1).unwrap();

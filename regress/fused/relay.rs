@@ -18,8 +18,9 @@
 #![forbid(unsafe_code)]
 
 use crate::channel_pair;
+use common::fs::InodeNo;
 use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf, Message};
-use common::msg::{BULK_BUF, FUSED_FRAME_MAX, FsOp, FusedToRaftd, RaftdToFused};
+use common::msg::{BULK_BUF, FUSED_FRAME_MAX, FsOp, FsRep, FusedToRaftd, RaftdToFused};
 use std::net::Shutdown;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -31,6 +32,8 @@ use std::time::Duration;
 struct Record {
     requests: Vec<FsOp>,
     lease_end: Duration,
+    /// The inode of each reply whose attributes fused may cache for as long as the lease lasts.
+    grants: Vec<InodeNo>,
 }
 
 #[derive(Default)]
@@ -40,19 +43,19 @@ pub struct Relay {
     record: Arc<Mutex<Record>>,
 }
 
-/// Forwards and records messages until their sender closes.  They are lost if their receiver has.
+/// Records and forwards messages until their sender closes.  They are lost if their receiver has.
 fn forward<M: Message + Send + 'static>(
     mut from: ImsgReader<M>,
     mut to: ImsgWriter<M>,
-    record: impl Fn(M) + Send + 'static,
+    record: impl Fn(&M) + Send + 'static,
 ) {
     thread::spawn(move || {
         while let Ok(Some(mut imsg)) = from.recv_blocking() {
+            record(&imsg.msg);
             let fd = imsg.fd.take();
             if to.compose(&imsg.msg, imsg.peerid, fd, imsg.bulk()).is_ok() {
                 let _ = to.flush_blocking();
             }
-            record(imsg.msg);
         }
     });
 }
@@ -80,14 +83,18 @@ impl Relay {
         let record = self.record.clone();
         forward(from_fused, to_raftd, move |msg| {
             if let FusedToRaftd::Req { op, .. } = msg {
-                record.lock().unwrap().requests.push(op);
+                record.lock().unwrap().requests.push(op.clone());
             }
         });
         let record = self.record.clone();
-        forward(from_raftd, to_fused, move |msg| {
-            if let RaftdToFused::CacheLease { until } = msg {
-                record.lock().unwrap().lease_end = until;
-            }
+        forward(from_raftd, to_fused, move |msg| match msg {
+            RaftdToFused::CacheLease { until } => record.lock().unwrap().lease_end = *until,
+            RaftdToFused::Rep {
+                result: Ok(FsRep::Attr(attr) | FsRep::Entry { attr, .. }),
+                cache,
+                ..
+            } if cache.contents => record.lock().unwrap().grants.push(attr.ino),
+            _ => (),
         });
         theirs
     }
@@ -96,6 +103,11 @@ impl Relay {
     pub fn count(&self, is_counted: impl Fn(&FsOp) -> bool) -> usize {
         let record = self.record.lock().unwrap();
         record.requests.iter().filter(|op| is_counted(op)).count()
+    }
+
+    /// Whether raftd has let fused cache all attributes of this inode.
+    pub fn has_granted(&self, ino: u64) -> bool {
+        self.record.lock().unwrap().grants.contains(&InodeNo(ino))
     }
 
     /// The end of the read lease as fused was last told, on the boot clock.
