@@ -270,10 +270,13 @@ fn a_change_outwaits_the_cache_of_a_disconnected_fused() {
     c.b.ftruncate(&writer, 1).unwrap();
     let before = stats();
     thread::scope(|s| {
-        s.spawn(|| c.a.fstat(&reader));
-        wait_until("fused distrusts its cache", || stats() > before);
+        // Without a response from raftd, fstat(2) falls back to the old size in the end.
+        let fstat = s.spawn(|| (c.a.fstat(&reader), stats() > before));
+        wait_until("fused asks", || fstat.is_finished() || stats() > before);
         relay.close();
         c.node_a.reconnect();
+        let (stat, has_asked) = fstat.join().unwrap();
+        assert!(has_asked, "answered from the cache: {stat:?}");
     });
     assert_eq!(c.a.get("f").unwrap(), b"o");
 }
