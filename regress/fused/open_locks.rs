@@ -23,6 +23,7 @@ use crate::node::Real;
 use crate::openbsd_append::APPEND;
 use crate::vnode::{OpenFile, Simulated};
 use crate::{Options, wait_until};
+use common::msg::FsOp;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, Flock, FlockArg, OFlag, fcntl};
 use std::os::fd::OwnedFd;
@@ -161,17 +162,25 @@ fn a_refused_open_changes_nothing() {
 }
 
 #[test]
-fn appenders_share_a_file_and_cannot_truncate_it() {
+fn appenders_share_a_file_until_one_reads() {
     let Some(c) = Cluster::start() else { return };
     c.linux.put("log", b"").unwrap();
     let first = c.a.open("log", APPEND, 0).unwrap();
     let second = c.b.open("log", UPDATE | OFlag::O_APPEND, 0).unwrap();
     assert_eq!(c.a.write(&first, b"a"), Ok(1));
-    assert_eq!(c.b.ftruncate(&second, 0), Err(Errno::EBUSY));
     assert_eq!(c.b.write(&second, b"b"), Ok(1));
+    assert_eq!(c.b.get("log").unwrap(), b"ab");
+
+    // Rotating the log keeps nobody out.
+    c.a.truncate("log", 0).unwrap();
+    assert!(flock(&c, "log", FlockArg::LockSharedNonblock).is_ok());
+    assert_eq!(c.a.write(&first, b"mail"), Ok(4));
+
+    // An appender that reads may go on to empty the file, as with a mailbox.
+    assert_eq!(c.b.pread(&second, &mut [0; 4], 0), Err(Errno::EBUSY));
     c.a.close(first).unwrap();
-    c.b.close(second).unwrap();
-    assert_eq!(c.linux.get("log").unwrap(), b"ab");
+    assert_eq!(c.b.pread(&second, &mut [0; 4], 0), Ok(4));
+    assert_eq!(fails(c.a.open("log", APPEND, 0)), Errno::EBUSY);
 }
 
 #[test]
@@ -251,8 +260,8 @@ fn a_lost_lock_fences_its_user_but_not_an_appender() {
     c.linux.chmod("d", 0o777).unwrap();
     holder.put("d/f", b"old").unwrap();
     logger.put("d/log", b"").unwrap();
-    let file = holder.open("d/f", UPDATE, 0).unwrap();
     let reader = holder.open("d/f", READ, 0).unwrap();
+    let file = holder.open("d/f", UPDATE, 0).unwrap();
     let log = logger.open("d/log", APPEND, 0).unwrap();
 
     c.node_a.pause_raftd();
@@ -289,6 +298,31 @@ fn a_lost_lock_fences_its_user_but_not_an_appender() {
         Errno::EAGAIN
     );
     assert_eq!(c.linux.get("d/log").unwrap(), b"new!");
+}
+
+#[test]
+fn a_lost_lock_fences_all_who_may_have_opened_the_file() {
+    let Some(c) = Cluster::start() else { return };
+    let relay = c.node_a.insert_relay();
+    await_quorum(&c.a);
+    let mut first = c.a.clone();
+    first.uid = 1000;
+    c.linux.put("lock", b"").unwrap();
+    c.linux.chmod("lock", 0o666).unwrap();
+    let seen = first.open("lock", UPDATE, 0).unwrap();
+    let unseen = c.a.open("lock", UPDATE, 0).unwrap();
+
+    c.node_a.pause_raftd();
+    c.b.close(open_patiently(&c.b, "lock", UPDATE)).unwrap();
+    c.node_a.resume();
+    // raftd refuses all changes only until it has confirmed the loss.
+    let sent = || relay.count(|op| matches!(op, FsOp::Mkdir { .. }));
+    wait_until("fused itself refuses the change", || {
+        let before = sent();
+        fails(c.a.mkdir("guarded", 0o755)) == Errno::EIO && sent() == before
+    });
+    drop((seen, unseen));
+    await_quorum(&c.a);
 }
 
 #[test]

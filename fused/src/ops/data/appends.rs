@@ -99,6 +99,11 @@ impl Appends {
         self.0.get(&ino).is_some_and(|it| it.appending.is_some())
     }
 
+    /// Whether `ino` is open for writing, and no thread can have opened it without an OPEN.
+    pub fn has_one_opener(&self, ino: InodeNo) -> bool {
+        self.0.get(&ino).is_some_and(|it| !it.is_shared)
+    }
+
     /// Forgets `ino` when its last handle is released.  The kernel releases all handles of a file
     /// together.
     pub fn note_release(&mut self, ino: InodeNo) {

@@ -102,6 +102,11 @@ impl Data {
         self.appends.is_appending(ino)
     }
 
+    /// Whether OpenBSD has `ino` open for writing, and has not looked it up since.
+    pub fn has_one_opener(&self, ino: InodeNo) -> bool {
+        self.appends.has_one_opener(ino)
+    }
+
     pub fn writebacks(&self) -> usize {
         self.writebacks
     }

@@ -156,6 +156,9 @@ impl Ops {
         if write && self.mount.read_only {
             return reply(Err(Errno::EROFS));
         }
+        if write && self.kernel == Kernel::OpenBsd {
+            self.extend_truncation_hold(ino);
+        }
         if let Some(opened) = self.take_preopened(pid, ino, flags) {
             return self.reply_to_open((ino, opened), cred, flags, reply);
         }
@@ -402,10 +405,11 @@ impl Ops {
         });
     }
 
-    /// Whether a file that MKNOD has opened on OpenBSD still waits for the OPEN that follows.  The
-    /// kernel does not know that handle, and would never close it.
+    /// Whether a file that MKNOD or a truncation has opened on OpenBSD still waits for the OPEN that
+    /// follows.  The kernel does not know that handle, so no successor gets it.
     pub fn has_preopened(&self) -> bool {
-        !lock(&self.state).data.preopened.is_empty()
+        let state = lock(&self.state);
+        !state.data.preopened.is_empty() || state.locks.has_truncations()
     }
 
     /// Drops one of this mount's references (pins) to `ino`.  If that was a share in the pin of the

@@ -102,12 +102,12 @@ impl Ops {
     /// that lock.
     fn read_locked(self: &Arc<Self>, read: Read, reply: DataReply) {
         let FilePos { ino, fh, offset } = read.at;
-        if offset != 0 {
-            return self.read_to_end(read, reply);
-        }
         let ops = self.clone();
         let check: DataReply = Box::new(move |result| {
-            let missing = result.ok().and_then(|data| ops.missing_read_lock(fh, data));
+            let missing = result.ok().and_then(|data| {
+                let start = if offset == 0 { data } else { &[] };
+                ops.missing_read_lock(fh, start)
+            });
             let Some(wanted) = missing else {
                 return reply(result);
             };

@@ -88,6 +88,11 @@ impl Locks {
         self.owners.has(ino, owner)
     }
 
+    /// Whether the open lock of a truncation waits for an OPEN.
+    pub(super) fn has_truncations(&self) -> bool {
+        !self.truncations.is_empty()
+    }
+
     /// The requests to raftd that wait for a lock.
     pub(super) fn waiting_requests(&self) -> HashSet<ReqId> {
         self.waiters.values().map(|waiter| waiter.request).collect()

@@ -23,7 +23,8 @@
 //! | OPEN for writing, or with O_EXLOCK | `Exclusive` | even a write-only file may be a lock file |
 //! | OPEN with O_APPEND, and no other reason | `Append` | several nodes share a log |
 //! | OPEN with O_SHLOCK | `Shared` | the program asks for it |
-//! | a truncation | `Exclusive` | O_TRUNC precedes the OPEN, whose failure would leave an empty file |
+//! | a READ through a writable handle | `Exclusive` | with O_APPEND, it may go on to empty a mailbox |
+//! | a truncation without such a handle | `Exclusive` | O_TRUNC precedes the OPEN, whose failure would leave an empty file |
 //! | a READ that finds SQLite's header | see `for_database` | it would take a transaction for a crashed one |
 //! | a WRITE without a lock | as for the OPEN | an `Append` lock was lost, or release 0.4.0 has opened the file |
 //!
@@ -134,17 +135,22 @@ impl State {
     }
 
     /// Handles the loss of the open lock on `ino`.  The kernel names no processes, so all those of
-    /// the opener's user are fenced.
+    /// the opener's user are fenced, or all at all if others may have opened the file unseen.
     pub(super) fn lose_open_lock(&mut self, ino: InodeNo) {
         let owner = owner_of(ino);
         if self.has_open_lock(ino, OpenLock::Shared) {
             self.fail_handles(ino);
+            let target = if self.data.has_one_opener(ino) {
+                FenceTarget::User
+            } else {
+                FenceTarget::Everybody
+            };
             for fh in Vec::from_iter(self.locks.owners.handles_of(ino, owner)) {
                 self.add_fence(SavedFence {
                     ino,
                     fh,
                     owner,
-                    target: FenceTarget::User,
+                    target,
                 });
             }
         } else if self.has_open_lock(ino, OpenLock::Append) {
@@ -190,13 +196,18 @@ impl Ops {
         }
     }
 
-    /// The open lock that the mount lacks, if a read through `fh` finds that the file begins with
-    /// `start`.
+    /// The open lock that the mount lacks for a read through `fh`.  `start` is the beginning of the
+    /// file if the read has found that, and otherwise empty.
     pub(in crate::ops) fn missing_read_lock(&self, fh: Fh, start: &[u8]) -> Option<OpenLock> {
-        let wanted = OpenLock::for_database(start).filter(|_| self.takes_open_locks())?;
         let state = lock(&self.state);
-        let ino = state.handles.get(fh)?.ino;
-        (!state.has_open_lock(ino, wanted)).then_some(wanted)
+        let handle = state.handles.get(fh).filter(|_| self.takes_open_locks())?;
+        let wanted = if handle.write {
+            OpenLock::Exclusive
+        } else {
+            OpenLock::for_database(start)?
+        };
+        let accepts_old_data = self.mount.dirty && !state.quorum;
+        (!accepts_old_data && !state.has_open_lock(handle.ino, wanted)).then_some(wanted)
     }
 
     /// Calls `truncate` once the mount may truncate `ino`, or with the reason why it may not.  The
@@ -208,7 +219,7 @@ impl Ops {
         truncate: impl OnResume,
     ) {
         let mut state = lock(&self.state);
-        let is_locked = || state.has_open_lock(ino, OpenLock::Exclusive);
+        let is_locked = || state.has_open_lock(ino, OpenLock::Append);
         if !self.takes_open_locks() || is_locked() && state.handles.has_writer(ino) {
             drop(state);
             return truncate(self, Ok(()));
@@ -242,6 +253,14 @@ impl Ops {
             ops.close_own_handle(ino, fh);
         });
         state.locks.truncations.insert(ino, timer);
+    }
+
+    /// Keeps the lock of a truncation of `ino` while the OPEN that follows it waits for raftd.
+    pub(in crate::ops) fn extend_truncation_hold(&self, ino: InodeNo) {
+        let mut state = lock(&self.state);
+        if let Some(&timer) = state.locks.truncations.get(&ino) {
+            self.set_deadline(&mut state, timer, self.deadline());
+        }
     }
 
     fn end_truncation_hold(&self, ino: InodeNo) {
@@ -288,9 +307,15 @@ impl Ops {
             drop(state);
             return self.end_open_lock(request, Ok(()));
         }
+        // An earlier unlock must not release this lock.  In an outage it has no deadline.
+        let until = Ticket::until(request.deadline);
+        let id = self.defer_reply(&mut state, until, |ops, unlocked| match unlocked {
+            Ok(()) => ops.send_open_lock(request),
+            Err(e) => ops.end_open_lock(request, Err(e)),
+        });
         drop(state);
-        let send = move |ops: &Ops| ops.send_open_lock(request);
-        self.after_unlocks(ino, Some(owner_of(ino)), serial, Box::new(send));
+        let resume = move |ops: &Ops| ops.resume_reply(id);
+        self.after_unlocks(ino, Some(owner_of(ino)), serial, Box::new(resume));
     }
 
     fn send_open_lock(&self, request: Request) {

@@ -144,9 +144,12 @@ fn lock_problem(node: &Node, hook: &Hook) -> Option<CtlProblem> {
         .find(is_foreign)?;
     let holder = session::session(&view, held.owner.session).ok()??.node;
     let path = path.display();
-    let pid = held.pid;
+    let process = match held.pid {
+        0 => "a process".into(),
+        pid => format!("process {pid}"),
+    };
     let text = format!(
-        "hook {name}: its lock {path} is held by process {pid} on node {holder}, which is not a hook"
+        "hook {name}: its lock {path} is held by {process} on node {holder}, which is not a hook"
     );
     let remedy =
         "end that process and any that share its lock; give the file to root, with mode 0600";
