@@ -111,11 +111,11 @@ def foreign_lock():
             "hook",
             "end that process and any that share its lock; give the file to root, with mode 0600",
         )
-        _, path, pid, _ = advice(
+        _, path, process, _ = advice(
             "\n".join(problem["text"] for problem in problems(1)),
-            "hook {}: its lock {} is held by process {} on node {}, which is not a hook",
+            "hook {}: its lock {} is held by {} on node {}, which is not a hook",
         )
-        os.kill(int(pid), signal.SIGTERM)
+        os.kill(int(process.removeprefix("process ")), signal.SIGTERM)
         holder.wait()
     os.chown(A + path, 0, 0)
     os.chmod(A + path, 0o600)
