@@ -54,15 +54,15 @@ fn open_patiently(m: &Simulated<Real>, path: &str, flags: OFlag) -> OpenFile {
 }
 
 /// Takes an fcntl(2) lock on one byte through the Linux mount, without waiting.
-fn lock_byte(file: &OwnedFd, kind: i32) -> nix::Result<()> {
+fn lock_byte(file: &OwnedFd, kind: impl Into<i32>) -> nix::Result<()> {
     let byte = libc::flock {
-        l_type: kind as i16,
+        l_type: kind.into() as i16,
         l_whence: libc::SEEK_SET as i16,
         l_start: 1 << 30,
         l_len: 1,
         l_pid: 0,
     };
-    fcntl(file, FcntlArg::F_OFD_SETLK(&byte)).map(drop)
+    fcntl(file, FcntlArg::F_SETLK(&byte)).map(drop)
 }
 
 fn flock(c: &Cluster, path: &str, kind: FlockArg) -> nix::Result<Flock<OwnedFd>> {
