@@ -35,7 +35,7 @@ const OWNER: u32 = 1000;
 const OTHER: u32 = 1001;
 const PERM: u32 = 0o7777;
 
-/// The same mount, for a caller with this user and group ID.
+/// Returns a copy of `m` whose requests have `uid` as their user ID and group ID.
 fn as_user(m: &Simulated<Real>, uid: u32) -> Simulated<Real> {
     let mut m = m.clone();
     m.uid = uid;

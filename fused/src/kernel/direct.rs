@@ -18,7 +18,7 @@
 //! answer, each then costs a read and a write of the device, in one thread, and at most one read to
 //! check the lease.  FORGET has no reply that would order it, so it must take the same way, or a
 //! later LOOKUP could overtake it.  All requests pass here in their order, so this also tells `Ops`
-//! of the others that end a thread's walk.
+//! of each request that ends a thread's path lookup.
 //!
 //! | offset | size | field of a request                                 |
 //! | ------ | ---- | -------------------------------------------------- |
