@@ -68,7 +68,8 @@
 //! 6. Only the notifier threads send invalidations, because the kernel can block one until a
 //!    request is answered (`kernel::raw`).
 //! 7. OPEN, GETATTR and READ reply after the kernel has dropped the pages that are older than what
-//!    they show (`ops::data::size`, `ops::data::read_order`).  The last two wait a second at most.
+//!    they show (`ops::data::size`, `ops::data::read_order`).  The last two wait a second at most,
+//!    except for a GETATTR whose caller goes on with the kernel's size.
 //! 8. No mutation is sent from a read-only mount or without a quorum unless the mount has
 //!    `wait yes` (`ops::request`).
 //! 9. Data from a backing file is returned only if it matches raftd's checksums (`ops::data::read`).

@@ -263,6 +263,27 @@ while not select.select([0], [], [], 0)[0]:
     assert!(reader.wait().unwrap().success());
 }
 
+/// A slow raftd delays the push of the size, but must not make the seek use the old one.
+#[test]
+fn a_seek_waits_for_a_slow_push_of_the_size() {
+    let options = Options {
+        strict: true,
+        timeout: Duration::from_secs(2),
+        ..Options::default()
+    };
+    let Some(m) = mount(options) else {
+        return;
+    };
+    m.raftd.create("f", &[b'.'; 9000]);
+    let mut file = File::open(m.path("f")).unwrap();
+    m.raftd.set_mode(Mode::Mute);
+    m.raftd.write("f", 9000, b"more");
+    let unconfirmed = file.seek(SeekFrom::End(0)).unwrap_err();
+    assert_eq!(unconfirmed.raw_os_error(), Some(libc::EIO));
+    m.raftd.set_mode(Mode::Apply);
+    assert_eq!(file.seek(SeekFrom::End(0)).unwrap(), 9004);
+}
+
 /// A slow chmod(2) may apply its reply late, and that reply has an outdated size.
 #[test]
 fn a_lock_holder_sees_a_smaller_size() {

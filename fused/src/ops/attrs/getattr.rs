@@ -14,6 +14,7 @@
 
 //! GETATTR and STATX.
 
+use crate::ops::abandon::Outcome;
 use crate::ops::errno::errno;
 use crate::ops::names::Getattr;
 use crate::ops::request::{FALLBACK_TIMEOUT, attr_of, unexpected_response};
@@ -289,16 +290,23 @@ impl Ops {
             let mut ticket = response.ticket;
             ticket.deadline = ticket.deadline.min(Instant::now() + FALLBACK_TIMEOUT);
             let size = out.as_ref().ok().map(|out| out.attr.size);
-            let finish = move |ops: &Ops, _| {
-                if waits_at_gate && out.is_ok() {
-                    ops.pass_gate(pid, ino, |ops, passed| reply(ops, passed.and(out)))
-                } else {
-                    reply(ops, out)
+            let finish = move |ops: &Ops, sized: Result<(), Errno>| match (out, sized) {
+                (Ok(out), Err(e)) => {
+                    out.discard(ops);
+                    reply(ops, Err(e))
                 }
+                (Ok(out), _) if waits_at_gate => {
+                    ops.pass_gate(pid, ino, |ops, passed| reply(ops, passed.and(Ok(out))))
+                }
+                (out, _) => reply(ops, out),
             };
             match size.filter(|_| !is_helper && (is_verified || !needs_barrier)) {
-                Some(size) => ops.prepare_size(ino, size, ticket, finish),
-                None => ops.after_inode_notified(ino, ticket, finish),
+                Some(size) => {
+                    // A seek or a read goes on with the kernel's size, and stat(2) with the reply.
+                    let is_needed = !checks_access;
+                    ops.prepare_size(ino, (size, is_needed), ticket, finish)
+                }
+                None => ops.after_inode_notified(ino, ticket, |ops, _| finish(ops, Ok(()))),
             }
         };
         match recorded {

@@ -235,7 +235,10 @@ impl Ops {
             // may have an outdated size.  Invalidating a name below the inode waits for that lock.
             let first = Ticket::until(ticket.deadline);
             let id = ops.defer_reply(&mut state, first, move |ops, done| match done {
-                Ok(()) if grown => ops.push_eof(pid, ino, ticket, then),
+                Ok(()) if grown => ops.push_eof(ino, ticket, move |ops, pushed| match pushed {
+                    Ok(()) => ops.begin_size_check(pid, ino, ticket, then),
+                    Err(e) => then(ops, Err(e)),
+                }),
                 Ok(()) => ops.begin_size_check(pid, ino, ticket, then),
                 Err(e) => then(ops, Err(e)),
             });
@@ -297,11 +300,15 @@ impl Ops {
     /// pages that earlier changes have outdated.  That makes it discard the reply, so an open file
     /// gets its size in another way: a larger one is pushed, and for a smaller one the lookup process
     /// calls stat(2).  Neither takes the inode's lock, which lseek(2) holds.
+    ///
+    /// The wait ends with `ticket`, and `then` gets no error.  But if the kernel's size
+    /// `is_needed`, it lasts until the mount's timeout and then fails, because an old size is a
+    /// wrong result.
     pub(in crate::ops) fn prepare_size(
         &self,
         ino: InodeNo,
-        size: u64,
-        ticket: Ticket,
+        (size, is_needed): (u64, bool),
+        mut ticket: Ticket,
         then: impl OnResume,
     ) {
         let mut state = lock(&self.state);
@@ -309,8 +316,12 @@ impl Ops {
         let cache = state.inodes.kernel_cache(ino);
         let Some(cache) = cache.filter(|it| is_used && it.is_uncacheable()) else {
             drop(state);
-            return self.after_inode_notified(ino, ticket, then);
+            return self.after_inode_notified(ino, ticket, |ops, _| then(ops, Ok(())));
         };
+        if is_needed {
+            ticket.deadline = self.deadline();
+        }
+        let then = move |ops: &Ops, done| then(ops, if is_needed { done } else { Ok(()) });
         let has_grown = size > cache.least_size();
         let may_have_shrunk = cache.may_be_too_long() && cache.size_bounds.may_exceed(size);
         if has_grown {
@@ -321,11 +332,16 @@ impl Ops {
         // This wait needs an ID of its own, which may be resumed twice.
         self.after_queued_invalidation(ino, Ticket::until(ticket.deadline), move |ops, done| {
             let then = move |ops: &Ops, done: Result<(), Errno>| match done {
-                Ok(()) if may_have_shrunk => ops.refresh_size(ino, then),
+                Ok(()) if may_have_shrunk => ops.refresh_size(ino, |ops, _| then(ops, Ok(()))),
                 done => then(ops, done),
             };
             match done {
-                Ok(()) if has_grown => ops.push_eof(0, ino, ticket, then),
+                Ok(()) if has_grown => ops.push_eof(ino, ticket, move |ops, pushed| match pushed {
+                    Ok(()) => {
+                        ops.after_queued_invalidation(ino, Ticket::until(ticket.deadline), then)
+                    }
+                    Err(e) => then(ops, Err(e)),
+                }),
                 done => then(ops, done),
             }
         });
@@ -354,8 +370,8 @@ impl Ops {
 
     /// Raises the kernel's file size to the current one, by fetching the last byte from raftd and
     /// queuing a FUSE_NOTIFY_STORE of it, which follows an invalidation of the attributes.
-    /// `begin_size_check` calls `then` once the kernel has processed both.
-    fn push_eof(&self, pid: u32, ino: InodeNo, ticket: Ticket, then: impl OnResume) {
+    /// `then` is called once that is queued.
+    fn push_eof(&self, ino: InodeNo, ticket: Ticket, then: impl OnResume) {
         let cred = Cred::default();
         let op = FsOp::LastByte { ino };
         self.request_until(ticket.deadline, cred, op, move |ops, response| {
@@ -378,7 +394,7 @@ impl Ops {
             let eof = Some((size, last));
             ops.invalidations.push_inval(ino, InodeInval { data, eof });
             drop(state);
-            ops.begin_size_check(pid, ino, ticket, then);
+            then(ops, Ok(()));
         });
     }
 
