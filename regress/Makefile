@@ -28,7 +28,7 @@ LIST =	sh cluster/list
 SUBJECT =	all
 
 .PHONY: all setup build demo quick test regress checks full thorough ahead kernels arm64 services
-.PHONY: $(STATIC) $(BUILDING) bench compare unit sim packages cluster openbsd-kit clean
+.PHONY: $(STATIC) $(BUILDING) bench features compare unit sim packages cluster openbsd-kit clean
 .NOTPARALLEL:
 
 all regress: test
@@ -147,6 +147,10 @@ cluster:
 bench:
 	@sh ./setup bench
 	@sh bench/run
+
+features:
+	@sh ./setup bench
+	@ONLY=features sh bench/run
 
 compare:
 	@sh ./setup compare

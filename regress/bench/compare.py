@@ -15,14 +15,21 @@
 """compare.py DIRECTORY: runs the same workloads on dfsd and on the file systems that "systems" has
 mounted below the directory, and prints their rates and ratios.
 
-    ROWS      the rows to measure (all): the keys in workloads.py and tasks.py, and "tree"
+    ROWS      the rows to measure (all): the keys in workloads.py and tasks.py, "tree", "cp",
+              "rsync", "tar" and "append-async"
+    SYSTEMS   the other systems, which "systems" has started
     RUNS      the number of runs, of which the median counts (3)
     DURATION  the seconds of one run of a workload (5)
     FILES     the size of the tree (3000)
+    MIB       the size of the large file (64)
 
 The systems take turns within each run, so that a change in the machine's speed affects all.  Before
 each turn, the benchmark waits up to a second for the processors to become idle.  A set of many
 files is created once for each system, and read on every mount before each row that uses it.
+
+The row "append-async" is "append" on the dfsd cluster in $ASYNC_CLUSTER, whose mounts have the
+option "async append".  After the rows that append or increment, the file is checked, and the
+updates that a system has lost are printed beside the row.
 
 The rows named "...-far" have 2 ms of round-trip time between the nodes (network.py), and those
 named "...-40ms" have 40.  Each group of rows begins with the round-trip times, measured without
@@ -33,18 +40,21 @@ import functools
 import itertools
 import multiprocessing
 import os
+import shutil
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
-from collections import defaultdict
-from collections.abc import Sequence
+from collections import Counter, defaultdict
+from collections.abc import Callable, Sequence
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import nullcontext
+from dataclasses import replace
 from pathlib import Path
 from threading import Barrier
 
+from copies import COPIES, source_file
 from network import delayed, round_trip
 from tasks import DISTANT_TASKS, TASKS, Site, Task, create_site, measure
 from workloads import (
@@ -62,8 +72,11 @@ ROWS = os.environ.get("ROWS", "").split()
 RUNS = int(os.environ.get("RUNS", "3"))
 DURATION = float(os.environ.get("DURATION", "5"))
 FILES = int(os.environ.get("FILES", "3000"))
+MEBIBYTES = int(os.environ.get("MIB", "64"))
+OTHERS = os.environ.get("SYSTEMS", "").split()
 
-SYSTEMS = ("dfsd", "moosefs", "glusterfs")
+SYSTEMS = ("dfsd", *OTHERS)
+LARGE_FILES = ("cp", "rsync", "tar")
 # Seconds for attribute caches to expire and for background writes to end.
 PAUSE = 2
 # Threads that create and read the initial files.
@@ -71,7 +84,11 @@ PREPARERS = 8
 ALL_WORKLOADS = UNDELAYED | DELAYED | DISTANT
 ALL_TASKS = TASKS | DISTANT_TASKS
 # The names of the rows, by the milliseconds that are added to each round trip.
-GROUPS = {0: [*UNDELAYED, "tree", *TASKS], 2: [*DELAYED], 40: [*DISTANT_TASKS, *DISTANT]}
+GROUPS = {
+    0: [*UNDELAYED, "append-async", "tree", *LARGE_FILES, *TASKS],
+    2: [*DELAYED],
+    40: [*DISTANT_TASKS, *DISTANT],
+}
 
 # The rate of each run, by system.
 Rates = dict[str, list[float]]
@@ -79,9 +96,9 @@ Rates = dict[str, list[float]]
 Tops = tuple[Path, ...]
 
 
-def mounts_of(system: str, directory: Path) -> Tops:
+def mounts_of(system: str, directory: Path, cluster: str = os.environ["CLUSTER"]) -> Tops:
     if system == "dfsd":
-        return tuple(Path(os.environ["CLUSTER"], f"n{node}", "mnt") for node in (1, 2, 3))
+        return tuple(Path(cluster, f"n{node}", "mnt") for node in (1, 2, 3))
     return tuple(directory / f"{system}.{node}" for node in (1, 2, 3))
 
 
@@ -167,10 +184,28 @@ def remove_added_files(top: Path, files: int) -> None:
         path.unlink()
 
 
-def compare_workload(workload: Workload, systems: Sequence[str], directory: Path) -> None:
+def lost_updates(count: Callable[[Path], int], runs: list[tuple[str, Tops, int]]) -> str:
+    """Describes the losses, given each run's system, directory and acknowledged updates.  An update
+    is lost only if no mount shows it, so a stale cache does not count."""
+    time.sleep(PAUSE)
+    acknowledged: Counter[str] = Counter()
+    found: Counter[str] = Counter()
+    for system, tops, updates in runs:
+        acknowledged[system] += updates
+        found[system] += min(updates, max(count(top / "new" / "0") for top in tops))
+    losses = (acknowledged - found).items()
+    return "".join(f"; {system} LOST {lost} of {acknowledged[system]}" for system, lost in losses)
+
+
+def compare_workload(
+    workload: Workload,
+    systems: Sequence[str],
+    directory: Path,
+    cluster: str = os.environ["CLUSTER"],
+) -> None:
     create = populate_once if workload.files > 1 else populate
     schedule = [
-        (system, create(mounts_of(system, directory), workload.files, workload.size))
+        (system, create(mounts_of(system, directory, cluster), workload.files, workload.size))
         for system in turns(systems)
     ]
     if workload.files:
@@ -178,20 +213,29 @@ def compare_workload(workload: Workload, systems: Sequence[str], directory: Path
             warm(tops, workload.files)
         time.sleep(PAUSE)
     rates: Rates = defaultdict(list)
-    operations = {}
+    runs = []
     for system, tops in schedule:
         wait_until_idle()
         results = run_workers(workload, tops)
         rates[system].append(sum(count / seconds for count, seconds in results))
-        operations[tops[0]] = sum(count for count, _ in results)
+        runs.append((system, tops, sum(count for count, _ in results)))
         if workload.background:
             remove_added_files(tops[0], workload.files)
-    if workload.count:
-        time.sleep(PAUSE)
-        for top, done in operations.items():
-            if lost := done - workload.count(top / "new" / "0"):
-                print(f"{top}: {workload.title}: {lost} of {done} updates lost", flush=True)
-    report(workload.title, rates, workload.target)
+    losses = lost_updates(workload.count, runs) if workload.count else ""
+    report(workload.title, rates, workload.target, losses)
+
+
+def compare_large_file(program: str, directory: Path) -> None:
+    environment = os.environ | {"FILE": str(source_file(directory, MEBIBYTES))}
+    rates: Rates = defaultdict(list)
+    for system in turns(SYSTEMS):
+        top = tempfile.mkdtemp(dir=mounts_of(system, directory)[1])
+        wait_until_idle()
+        began = time.monotonic()
+        subprocess.run(COPIES[program], shell=True, cwd=top, env=environment, check=True)
+        rates[system].append(MEBIBYTES / (time.monotonic() - began))
+        shutil.rmtree(top)
+    report(f"MiB of a large file, by {program}", rates, "")
 
 
 def compare_tree(directory: Path) -> None:
@@ -229,15 +273,15 @@ def compare_task(task: Task, directory: Path) -> None:
     report(f"{task.title} (%)", rates, task.target)
 
 
-def report(title: str, rates: Rates, target: Target) -> None:
+def report(title: str, rates: Rates, target: Target, losses: str = "") -> None:
     """Prints the median rates, and the median of the ratios within a run."""
     medians = [statistics.median(rates[system]) for system in SYSTEMS]
     cells = "".join(f"{rate:10.{0 if rate >= 100 else 1}f}" for rate in medians)
-    best = list(map(max, rates["moosefs"], rates["glusterfs"]))
-    print(f"{title:<32}{cells}{verdict(rates['dfsd'], best, target)}", flush=True)
+    best = [max(run) for run in zip(*(rates[system] for system in OTHERS), strict=True)]
+    print(f"{title:<32}{cells}{verdict(rates['dfsd'], best, target)}{losses}", flush=True)
     if "bindfs" in rates:
         title = f"  against bindfs ({statistics.median(rates['bindfs']):.0f})"
-        print(f"{title:<62}{verdict(rates['dfsd'], rates['bindfs'])}", flush=True)
+        print(f"{title:<{32 + len(cells)}}{verdict(rates['dfsd'], rates['bindfs'])}", flush=True)
 
 
 def verdict(ours: list[float], theirs: list[float], target: Target = "") -> str:
@@ -255,6 +299,11 @@ def compare(names: list[str], directory: Path) -> None:
     for name in names:
         if name == "tree":
             compare_tree(directory)
+        elif name in LARGE_FILES:
+            compare_large_file(name, directory)
+        elif name == "append-async":
+            workload = replace(UNDELAYED["append"], title="appends, dfsd with async append", target="")
+            compare_workload(workload, SYSTEMS, directory, os.environ["ASYNC_CLUSTER"])
         elif name in ALL_TASKS:
             compare_task(ALL_TASKS[name], directory)
         else:
@@ -267,8 +316,10 @@ def main() -> None:
     for name in ROWS:
         if name not in known:
             sys.exit(f"compare: {name}: no such row: use {' '.join(known)}")
-    if min(RUNS, DURATION, FILES) <= 0:
-        sys.exit("compare: RUNS, DURATION and FILES must be positive")
+    if min(RUNS, DURATION, FILES, MEBIBYTES) <= 0:
+        sys.exit("compare: RUNS, DURATION, FILES and MIB must be positive")
+    if "cephfs" in SYSTEMS:
+        print("cephfs is mounted by ceph-fuse, not by the kernel's client")
     directory, names = Path(sys.argv[1]), ROWS or known
     # Creating a site with the delay would take many minutes.
     if any(name in DISTANT_TASKS for name in names):

@@ -41,6 +41,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from subprocess import PIPE
 
+from bench import processor_ns
 from compare import FILES, ROWS, prepare, run_workers
 from workloads import UNDELAYED, WORKLOADS, write_archive
 
@@ -58,17 +59,12 @@ def pids(node: Path, *names: str) -> list[str]:
 def show_log(node: Path) -> dict[str, int]:
     dfsctl = Path(os.environ["BIN"], "dfsctl")
     command: list[str | Path] = [dfsctl, "-s", node / "dfsd.sock", "-j", "show", "log"]
-    return json.loads(subprocess.check_output(command))
+    return dict(json.loads(subprocess.check_output(command)))
 
 
 def cpu_seconds(nodes: list[Path]) -> float:
     """The processor time of raftd and fused on these nodes."""
-    ticks = 0
-    for node in nodes:
-        for pid in pids(node, "raftd", "fused"):
-            fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-            ticks += sum(map(int, fields[11:13]))
-    return ticks / os.sysconf("SC_CLK_TCK")
+    return sum(processor_ns(int(pid)) for node in nodes for pid in pids(node, "raftd", "fused")) / 1e9
 
 
 def read_counters() -> Counter[str]:
@@ -78,6 +74,7 @@ def read_counters() -> Counter[str]:
         counts["packets"] += int(words[words.index("eth0:") + 10])
         log = show_log(node)
         counts["flushes"] += log["flushes"]
+        counts["log bytes"] += log["written"]
         counts["entries"] = max(counts["entries"], log["last"])
     return counts
 
@@ -104,23 +101,29 @@ def count_by_proc(counts: Counter[str]) -> Iterator[None]:
 
 
 @contextmanager
-def count_by_perf(counts: Counter[str]) -> Iterator[None]:
-    command = ["perf", "stat", "-x,", "--control", "fd:0,1", "-p", ",".join(daemons())]
+def count_by_perf(counts: Counter[str], wait: Callable[[], object] = int) -> Iterator[None]:
+    """Calls `wait` once perf has attached, and counts from its return."""
+    command = ["perf", "stat", "-x,", "-D", "-1", "--control", "fd:0,1", "-p", ",".join(daemons())]
     # The low byte of the state is 0 for a thread that was preempted.
     command += ["-e", EVENTS["wakeups"], "--filter", "prev_state & 255", "-e", EVENTS["syscalls"]]
     with subprocess.Popen(command, stdin=PIPE, stdout=PIPE, stderr=PIPE, text=True) as perf:
-        try:
-            # perf replies when it has attached.
-            print("ping", file=perf.stdin, flush=True)
+
+        def tell(word: str) -> None:
+            print(word, file=perf.stdin, flush=True)
             if not (perf.stdout and perf.stdout.readline()):
                 sys.exit(f"cost: perf: {perf.communicate()[1]}")
+
+        try:
+            tell("ping")
+            wait()
+            tell("enable")
             yield
         finally:
             perf.send_signal(signal.SIGINT)
         lines = perf.communicate()[1].splitlines()
     for column, event in EVENTS.items():
         (value,) = (line.split(",")[0] for line in lines if f",{event}," in line)
-        counts[column] = int(value)
+        counts[column] = 0 if value == "<not counted>" else int(value)
 
 
 def report(title: str, work: Callable[[], tuple[int, float]]) -> None:

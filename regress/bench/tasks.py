@@ -264,11 +264,16 @@ def measure(task: Task, site: Site, count: Callable[[], int] = int) -> tuple[flo
     return statistics.median(seconds), statistics.median(counts)
 
 
-def requests(node: Path) -> int:
-    """The number of requests that the kernel has sent to the mounts of a node."""
+def metric(node: Path, name: str) -> int:
+    """The sum of a node's counters that have this name."""
     dfsctl = [os.environ["BIN"] + "/dfsctl", "-s", f"{node}/dfsd.sock"]
     metrics = subprocess.check_output([*dfsctl, "show", "metrics"], text=True)
-    return sum(map(int, re.findall(r"(?m)^dfsd_request_seconds_count\S* (\d+)", metrics)))
+    return sum(map(int, re.findall(rf"(?m)^{name}\S* (\d+)", metrics)))
+
+
+def requests(node: Path) -> int:
+    """The number of requests that the kernel has sent to the mounts of a node."""
+    return metric(node, "dfsd_request_seconds_count")
 
 
 def main() -> None:

@@ -30,7 +30,7 @@ from pathlib import Path
 
 Operations = Generator[None, None, None]
 Worker = Callable[[Path, int], Operations]
-# The aim for dfsd's rate, divided by that of the faster of MooseFS and GlusterFS.  A row that has
+# The aim for dfsd's rate, divided by that of the fastest other system.  A row that has
 # reached a limit of the design has the reason instead.
 Target = float | str
 
@@ -141,7 +141,7 @@ def counter_value(path: Path) -> int:
 
 
 def line_count(path: Path) -> int:
-    return len(path.read_bytes()) // LINE
+    return path.read_bytes().count(b"\n")
 
 
 @dataclass(frozen=True)
