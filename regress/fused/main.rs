@@ -27,6 +27,7 @@ mod built;
 mod append;
 mod attr_readers;
 mod cache_lease;
+mod checksums;
 mod client;
 mod close_to_open;
 mod cluster;

@@ -366,6 +366,9 @@ impl MockRaftd {
     fn request(&self, id: ReqId, cred: Cred, op: FsOp, data: Vec<u8>) {
         let mut state = self.state();
         *state.asked.entry(name_of(&op)).or_default() += 1;
+        if let FsOp::Checksums { count, .. } = op {
+            *state.asked.entry("blocks of sums").or_default() += u64::from(count);
+        }
         if matches!(op, FsOp::Setattr { .. } | FsOp::Write { .. }) {
             state.last_change = Some((cred, op.clone()));
         }

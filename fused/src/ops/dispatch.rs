@@ -106,7 +106,10 @@ fn dispatch_raftd(ops: &Arc<Ops>, mut imsg: Imsg<RaftdToFused>) {
         RaftdToFused::Backing { ino, file } => {
             let mut state = lock(&ops.state);
             match fd {
-                Some(fd) => state.inodes.set_backing(ino, Backing::new(fd, file, None)),
+                Some(fd) => {
+                    let backing = Backing::new(fd, file, None, &ops.checksum_cache);
+                    state.inodes.set_backing(ino, backing);
+                }
                 // raftd has sent none, or fused is at its limit.  Reads then go through raftd.
                 None => {
                     state.inodes.drop_backing(ino);

@@ -55,6 +55,7 @@ use self::process_table::ProcessTable;
 use self::takeover::Takeover;
 use crate::raftd::{RaftdChannel, free_spare_buffers};
 use crate::state::changes::RecentChanges;
+use crate::state::checksum_cache::{CACHE_SIZE, ChecksumCache};
 use crate::state::handle::Handles;
 use crate::state::inode::Inodes;
 use crate::state::invalidate::Invalidations;
@@ -245,6 +246,7 @@ pub struct Ops {
     pub mountinfo: OnceLock<Mutex<File>>,
     recent_creds: Mutex<cred::RecentCreds>,
     reads: ReadQueue<BackingRead>,
+    checksum_cache: Arc<ChecksumCache>,
     pub invalidations: Invalidations,
     /// False before Linux 5.10, where a late reply can undo a recall: grants are then ignored.
     pub can_recall: AtomicBool,
@@ -298,6 +300,7 @@ impl Ops {
             gates_opened: Condvar::new(),
             open_parents_used: Condvar::new(),
             calls: Arc::default(),
+            checksum_cache: ChecksumCache::new(CACHE_SIZE),
             processes,
             process_table: Arc::default(),
             mountinfo: OnceLock::new(),

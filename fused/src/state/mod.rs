@@ -20,6 +20,8 @@ pub mod attr_readers;
 pub mod backing;
 pub mod byte_ranges;
 pub mod changes;
+pub mod checksum_cache;
+pub mod checksums;
 pub mod handle;
 pub mod inode;
 pub mod invalidate;

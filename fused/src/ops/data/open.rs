@@ -274,7 +274,9 @@ impl Ops {
         let is_stale =
             state.changes.inode_changed_since(ino, index) || index < state.data.changed_index;
         let first = (!is_stale).then_some((attr.size, sums));
-        let backing = response.fd.map(|fd| Backing::new(fd, file, first));
+        let backing = response
+            .fd
+            .map(|fd| Backing::new(fd, file, first, &self.checksum_cache));
         let file = OpenedFile {
             attr,
             index,

@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The largest file that is cached, which bounds the memory for its checksums.
+/// The largest file that is cached.  All its checksums come with the open.
 const SIZE_MAX: u64 = CHECKSUMS_AT_OPEN * BLOCK;
 /// An entry that has not been opened for this long is dropped.
 const IDLE_MAX: Duration = Duration::from_secs(10);

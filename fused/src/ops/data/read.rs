@@ -24,16 +24,16 @@ use crate::ops::locks::overlay;
 use crate::ops::request::unexpected_response;
 use crate::ops::{DataReply, FilePos, Ops, State, TRIM_INTERVAL, Wake};
 use crate::state::Outdated;
-use crate::state::backing::{Backing, Checksums, Verdict};
+use crate::state::backing::Backing;
+use crate::state::checksums::{Checksums, Verdict};
 use crate::state::readahead::{FillId, READAHEAD_SIZE, ReadPlan};
 use crate::util::{lock, spawn};
 use common::checksum::decode;
 use common::conf::Mount;
 use common::fs::{BLOCK, Cred, IO_MAX, InodeNo};
-use common::msg::{
-    CHECKSUM_WINDOW, DISK_READ_INTERVAL, DiskRead, FsOp, FsRep, FusedToRaftd, Kernel,
-};
+use common::msg::{DISK_READ_INTERVAL, DiskRead, FsOp, FsRep, FusedToRaftd, Kernel};
 use nix::errno::Errno;
+use std::ops::Range;
 use std::sync::Arc;
 
 pub struct BackingRead {
@@ -315,8 +315,10 @@ impl Ops {
     pub fn read_backing(&self, mut read: BackingRead, buf: &mut [u8]) {
         let lead = read.offset % BLOCK;
         let begin = read.offset - lead;
-        if read.checksums.is_none() && !read.backing.has_checksums(begin, buf.len()) {
-            return self.fetch_checksums(read);
+        let cached = &read.backing.checksums;
+        let span = cached.plan_read(begin, buf.len());
+        if read.checksums.is_none() && !cached.has(begin, buf.len()) {
+            return self.fetch_checksums(read, span);
         }
         // Do not cache a large file twice, in the mount and in the backing file.  After a smaller
         // read, however, the next one may need the same pages.
@@ -340,11 +342,13 @@ impl Ops {
                 data = checksums.clamp(begin, data);
                 (checksums.verify(begin, data, buf.len()), checksums.version)
             }
-            None => read.backing.verify(begin, data, buf.len()),
+            None => cached.verify(begin, data, buf.len(), &span),
         };
         match verdict {
             Verdict::Valid => {}
-            Verdict::Unknown if read.checksums.is_none() => return self.fetch_checksums(read),
+            Verdict::Unknown if read.checksums.is_none() => {
+                return self.fetch_checksums(read, span);
+            }
             Verdict::Unknown | Verdict::Mismatch => return self.fall_back_to_raftd(read),
         }
         let data = data.get(lead as usize..).unwrap_or(&[]);
@@ -397,13 +401,12 @@ impl Ops {
         self.read_via_raftd(cred, at, read.size, read.fill, may_be_mapped, read.reply);
     }
 
-    /// Fetches and caches the checksums around `read`, and queues it again; or else asks raftd.
-    fn fetch_checksums(&self, mut read: BackingRead) {
-        let window = read.offset / BLOCK / CHECKSUM_WINDOW;
-        let block = window * CHECKSUM_WINDOW;
-        // A read may extend into the next window.
-        let count = CHECKSUM_WINDOW + IO_MAX as u64 / BLOCK + 1;
-        let changes = read.backing.changes();
+    /// Fetches and caches the checksums of the blocks in `span`, and queues `read` again; or else
+    /// asks raftd for the data.
+    fn fetch_checksums(&self, mut read: BackingRead, span: Range<u64>) {
+        let block = span.start;
+        let count = span.end - span.start;
+        let changes = read.backing.checksums.changes();
         let op = FsOp::Checksums {
             ino: read.ino,
             file: read.backing.number,
@@ -416,7 +419,7 @@ impl Ops {
             };
             let mut sums = Checksums::new(block, count, decode(response.data));
             sums.version = version;
-            read.backing.cache_checksums(window, sums.clone(), changes);
+            read.backing.checksums.insert(&sums, changes);
             read.checksums = Some(sums);
             ops.queue_read(read);
         });
