@@ -35,7 +35,7 @@ use common::fs::InodeNo;
 use common::msg::ABANDON_AFTER;
 use common::sys::pending::PendingSignal;
 use nix::errno::Errno;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
@@ -120,12 +120,6 @@ impl OpenCall {
         )
     }
 
-    /// Whether this is a change that may still be applied, although a signal has made fused fail
-    /// its request.
-    fn is_abandoned_change(&self) -> bool {
-        self.fail.is_none() && self.is_change()
-    }
-
     /// Whether the "interrupts" thread has work for this request: looking up the signals of its
     /// thread, or ending it at its deadline.
     fn is_watched(&self) -> bool {
@@ -138,6 +132,9 @@ impl OpenCall {
 #[derive(Default)]
 struct CallTable {
     calls: HashMap<u64, OpenCall>,
+    /// The changes among them that may still be applied, although a signal has made fused fail
+    /// their requests.  Each unlock asks for these.
+    abandoned_changes: BTreeSet<u64>,
     /// The thread that examines the requests is awake.
     is_watching: bool,
 }
@@ -151,9 +148,7 @@ pub struct Calls {
 impl Calls {
     /// The abandoned requests whose changes may still be applied.
     pub(super) fn abandoned_changes(&self) -> Vec<u64> {
-        let table = lock(&self.table);
-        let calls = table.calls.iter().filter(|(_, c)| c.is_abandoned_change());
-        calls.map(|(id, _)| *id).collect()
+        Vec::from_iter(lock(&self.table).abandoned_changes.iter().copied())
     }
 
     /// All requests that make changes, whether they are abandoned or not.
@@ -174,6 +169,9 @@ impl Calls {
     /// and abandon.rs cleans up after it.
     fn abandon(&self, id: u64) {
         let mut table = lock(&self.table);
+        if table.calls.get(&id).is_some_and(OpenCall::is_change) {
+            table.abandoned_changes.insert(id);
+        }
         let call = table.calls.get_mut(&id);
         let fail = call.and_then(|call| call.fail.take().zip(Some(call.kind.errno())));
         drop(table);
@@ -205,7 +203,10 @@ impl<R> Tracked<R> {
 impl<R> Drop for Tracked<R> {
     fn drop(&mut self) {
         // The entry owns a callback, which is dropped only after the table is unlocked.
-        let call = lock(&self.calls.table).calls.remove(&self.id);
+        let mut table = lock(&self.calls.table);
+        let call = table.calls.remove(&self.id);
+        table.abandoned_changes.remove(&self.id);
+        drop(table);
         drop(call);
     }
 }
@@ -401,5 +402,38 @@ impl Ops {
                 self.cancel_lock_wait(id);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_counts_as_abandoned_until_it_ends() {
+        let calls = Arc::<Calls>::default();
+        let track = |id, kind| {
+            let call = OpenCall {
+                pid: 1,
+                kind,
+                began: Instant::now(),
+                interrupted: false,
+                examine_at: None,
+                deadline: None,
+                fail: Some(Box::new(drop)),
+            };
+            lock(&calls.table).calls.insert(id, call);
+            let calls = calls.clone();
+            let reply = Arc::new(Mutex::new(Some(())));
+            Tracked { id, calls, reply }
+        };
+        let change = track(1, CallKind::Mutation);
+        let _others = [track(2, CallKind::LockWait), track(3, CallKind::Mutation)];
+        for id in [1, 2, 4] {
+            calls.abandon(id);
+        }
+        assert_eq!(calls.abandoned_changes(), [1]);
+        drop(change);
+        assert!(calls.abandoned_changes().is_empty());
     }
 }

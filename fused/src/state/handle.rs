@@ -148,6 +148,8 @@ impl Handle {
 #[derive(Default)]
 pub struct Handles {
     table: HashMap<Fh, Handle>,
+    /// The keys of `table`, so that a call visits only the handles of its own file.
+    by_inode: BTreeSet<(InodeNo, Fh)>,
     /// The handles that have lost a lock.
     lost: BTreeSet<(InodeNo, Fh)>,
     /// The process that has opened each handle that can be mapped for writing.
@@ -170,6 +172,7 @@ impl Handles {
     pub fn open(&mut self, handle: Handle) -> Fh {
         self.last += 1;
         let fh = Fh(saved::first_unique() + self.last);
+        self.by_inode.insert((handle.ino, fh));
         self.table.insert(fh, handle);
         self.inherit_file_error(fh);
         fh
@@ -244,6 +247,7 @@ impl Handles {
     pub fn restore(&mut self, saved: SavedHandle) {
         let new = || Handle::new(saved.ino, saved.write, saved.sync, saved.direct);
         let handle = self.table.entry(saved.fh).or_insert_with(new);
+        self.by_inode.insert((handle.ino, saved.fh));
         handle.errors.restore(saved.error);
         handle.can_map = saved.write;
         handle.opener = Some(saved.opener);
@@ -264,23 +268,33 @@ impl Handles {
 
     pub fn close(&mut self, fh: Fh) -> Option<Handle> {
         let handle = self.table.remove(&fh)?;
+        self.by_inode.remove(&(handle.ino, fh));
         self.lost.remove(&(handle.ino, fh));
         self.forget_mapper(handle.ino, fh);
         Some(handle)
     }
 
+    fn of_file(&self, ino: InodeNo) -> impl Iterator<Item = (Fh, &Handle)> {
+        let keys = self.by_inode.range(of_inode(ino));
+        keys.filter_map(|(_, fh)| Some((*fh, self.table.get(fh)?)))
+    }
+
+    fn update_file(&mut self, ino: InodeNo, mut update: impl FnMut(Fh, &mut Handle)) {
+        for (_, fh) in self.by_inode.range(of_inode(ino)) {
+            if let Some(handle) = self.table.get_mut(fh) {
+                update(*fh, handle);
+            }
+        }
+    }
+
     /// The handles of `ino` that have not lost a lock.
     pub fn without_lost_lock(&self, ino: InodeNo) -> Vec<Fh> {
-        let usable = self
-            .table
-            .iter()
-            .filter(|(_, h)| h.ino == ino && !h.lost_lock);
-        usable.map(|(fh, _)| *fh).collect()
+        let usable = self.of_file(ino).filter(|(_, handle)| !handle.lost_lock);
+        usable.map(|(fh, _)| fh).collect()
     }
 
     pub fn has_writer(&self, ino: InodeNo) -> bool {
-        let mut handles = self.table.values();
-        handles.any(|handle| handle.ino == ino && handle.write)
+        self.of_file(ino).any(|(_, handle)| handle.write)
     }
 
     /// Remembers that Linux may try to undo a failed WRITE on `fh` by truncating the file.  Does
@@ -337,8 +351,8 @@ impl Handles {
 
     /// Whether a handle of `ino` has buffered I/O, or may have a writable mapping.
     pub fn may_use_pages(&self, ino: InodeNo) -> bool {
-        let mut handles = self.table.values().filter(|handle| handle.ino == ino);
-        handles.any(|handle| !handle.direct || handle.can_map)
+        let mut handles = self.of_file(ino);
+        handles.any(|(_, handle)| !handle.direct || handle.can_map)
     }
 
     pub fn has_lost_lock(&self, fh: Fh) -> bool {
@@ -364,5 +378,39 @@ impl Handles {
         if let Some(handle) = self.table.get_mut(&fh) {
             handle.creator = None;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_has_only_its_own_handles() {
+        let mut handles = Handles::default();
+        let ino = InodeNo(500);
+        for other in (2..1000).map(InodeNo).filter(|other| *other != ino) {
+            handles.open(Handle::new(other, true, false, false));
+        }
+        assert_eq!(handles.of_file(ino).count(), 0);
+        let reader = handles.open(Handle::new(ino, false, false, true));
+        assert!(!handles.has_writer(ino) && !handles.may_use_pages(ino));
+        let writer = Fh(u64::MAX);
+        handles.restore(SavedHandle {
+            fh: writer,
+            ino,
+            write: true,
+            sync: false,
+            direct: false,
+            error: None,
+            lost_lock: true,
+            opener: 2,
+        });
+        assert_eq!(handles.of_file(ino).count(), 2);
+        assert!(handles.has_writer(ino) && handles.may_use_pages(ino));
+        assert_eq!(handles.without_lost_lock(ino), [reader]);
+        handles.close(writer);
+        assert!(!handles.has_writer(ino));
+        assert_eq!(handles.by_inode.len(), handles.table.len());
     }
 }

@@ -57,7 +57,7 @@ use common::fs::{Fh, InodeNo, ReqId};
 use common::lock::{LockKind, LockRange};
 use common::msg::Claim;
 use common::sys::holder::Holder;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
 #[derive(Default)]
@@ -78,6 +78,8 @@ pub(super) struct Locks {
     truncations: HashMap<InodeNo, ReqId>,
     /// By the inode of an SQLite log.
     turns: HashMap<InodeNo, Turn>,
+    /// The index and the database of each turn, each paired with the log.
+    turn_files: BTreeSet<(InodeNo, InodeNo)>,
     pub(super) unwritten: Unwritten,
 }
 

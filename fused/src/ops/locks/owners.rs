@@ -49,6 +49,10 @@ struct OwnerLocks {
 }
 
 impl OwnerLocks {
+    fn holds(&self, range: LockRange) -> bool {
+        self.ranges.iter().any(|(r, _)| r.overlaps(&range))
+    }
+
     fn remove_write_range(&mut self, range: LockRange) {
         let cut = Vec::from_iter(self.write_ranges.extract_if(.., |r| r.overlaps(&range)));
         let rest = cut.iter().flat_map(|r| r.without(&range)).flatten();
@@ -89,7 +93,8 @@ struct Unlock<W> {
 }
 
 pub struct LockOwners<W> {
-    table: HashMap<(InodeNo, u64), OwnerLocks>,
+    /// Ordered by inode, so that a call visits only the owners of its own file.
+    table: BTreeMap<(InodeNo, u64), OwnerLocks>,
     /// The owners that have used each handle.
     handles: HashMap<Fh, BTreeSet<u64>>,
     unlocks: HashMap<InodeNo, Vec<Unlock<W>>>,
@@ -101,7 +106,7 @@ pub struct LockOwners<W> {
 impl<W> Default for LockOwners<W> {
     fn default() -> Self {
         LockOwners {
-            table: HashMap::new(),
+            table: BTreeMap::new(),
             handles: HashMap::new(),
             unlocks: HashMap::new(),
             closing: HashMap::new(),
@@ -272,12 +277,15 @@ impl<W> LockOwners<W> {
         self.table.contains_key(&(ino, owner))
     }
 
+    fn of_file(&self, ino: InodeNo) -> impl Iterator<Item = (u64, &OwnerLocks)> {
+        let owners = self.table.range((ino, 0)..=(ino, u64::MAX));
+        owners.map(|((_, owner), owned)| (*owner, owned))
+    }
+
     /// The owners that rely on a lock of any part of `range`.
     pub fn holders_of(&self, ino: InodeNo, range: LockRange) -> impl Iterator<Item = u64> + '_ {
-        let owners = self.table.keys().filter(move |(of, _)| *of == ino);
-        owners
-            .map(|(_, owner)| *owner)
-            .filter(move |owner| self.holds(ino, *owner, range))
+        let owners = self.of_file(ino);
+        owners.filter_map(move |(owner, owned)| owned.holds(range).then_some(owner))
     }
 
     pub fn is_held(&self, ino: InodeNo, range: LockRange) -> bool {
@@ -286,8 +294,14 @@ impl<W> LockOwners<W> {
 
     /// Whether a program has been told that it holds a lock on `ino`.
     pub fn is_locked(&self, ino: InodeNo) -> bool {
-        let mut table = self.table.iter();
-        table.any(|((of, _), owned)| *of == ino && owned.is_reported && !owned.ranges.is_empty())
+        let mut owners = self.of_file(ino);
+        owners.any(|(_, owned)| owned.is_reported && !owned.ranges.is_empty())
+    }
+
+    /// The handles through which the owners that rely on a lock on `ino` have requested locks.
+    pub fn handles_of_holders(&self, ino: InodeNo) -> impl Iterator<Item = Fh> + '_ {
+        let holding = self.of_file(ino).filter(|(_, o)| !o.ranges.is_empty());
+        holding.flat_map(|(_, owned)| owned.handles.keys().copied())
     }
 
     /// The inodes and owners that rely on a lock.
@@ -320,7 +334,7 @@ impl<W> LockOwners<W> {
     /// Whether the owner was granted any part of `range`, and has not begun to unlock it.
     pub fn holds(&self, ino: InodeNo, owner: u64, range: LockRange) -> bool {
         let owned = self.table.get(&(ino, owner));
-        owned.is_some_and(|owned| owned.ranges.iter().any(|(r, _)| r.overlaps(&range)))
+        owned.is_some_and(|owned| owned.holds(range))
     }
 
     /// Whether the owner was granted a lock on `ino` that it may still hold.
@@ -471,6 +485,25 @@ mod tests {
         owners.begin_request(INO, owner, fh);
         owners.note_grant(INO, owner, fh);
         owners.end_request(INO, owner, is_reported)
+    }
+
+    #[test]
+    fn a_file_has_only_its_own_owners() {
+        let mut owners = LockOwners::<u32>::default();
+        let range = LockRange::new(0, 9);
+        for ino in (1..1000).map(InodeNo) {
+            for owner in [0, u64::MAX] {
+                owners.note_grant(ino, owner, Fh(ino.0));
+                owners.add_range(ino, owner, range);
+            }
+        }
+        assert_eq!(Vec::from_iter(owners.holders_of(INO, range)), [0, u64::MAX]);
+        owners.remove_range(INO, 0, range);
+        assert_eq!(owners.of_file(INO).count(), 2);
+        assert_eq!(Vec::from_iter(owners.handles_of_holders(INO)), [Fh(INO.0)]);
+        assert!(owners.is_locked(INO));
+        owners.take(INO, u64::MAX);
+        assert!(!owners.is_locked(INO) && !owners.is_held(INO, range));
     }
 
     #[test]

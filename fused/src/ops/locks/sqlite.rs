@@ -115,8 +115,10 @@ impl State {
         let is_open =
             |wal: &InodeNo| self.uses_log(*wal) || !self.handles.without_lost_lock(*wal).is_empty();
         let named = self.sibling(ino, b"-shm", b"-wal").filter(is_open);
-        let mut turns = self.locks.turns.iter();
-        named.or_else(|| Some(*turns.find(|(_, turn)| turn.index == Some(ino))?.0))
+        named.or_else(|| {
+            let mut turns = self.locks.turns_with(ino);
+            turns.find_map(|(wal, turn)| (turn.index == Some(ino)).then_some(wal))
+        })
     }
 
     /// Whether `ino` is the index (X-shm) of an SQLite log that this mount has open.
@@ -126,8 +128,8 @@ impl State {
 
     /// If `ino` is an SQLite database (X), its log (X-wal), provided that this mount uses that log.
     pub(super) fn log_of_database(&self, ino: InodeNo) -> Option<InodeNo> {
-        let turns = self.locks.turns.iter();
-        let known = turns.filter_map(|(wal, turn)| (turn.database == Some(ino)).then_some(*wal));
+        let turns = self.locks.turns_with(ino);
+        let known = turns.filter_map(|(wal, turn)| (turn.database == Some(ino)).then_some(wal));
         let mut logs = self.sibling(ino, b"", b"-wal").into_iter().chain(known);
         logs.find(|wal| self.uses_log(*wal))
     }
@@ -223,11 +225,8 @@ impl State {
     /// Whether `request` is that of a new SQLite connection to an index whose existing connections
     /// have failed.  It must be refused, because it would trust their index.
     pub(super) fn would_join_failed_index(&self, request: &LockIn) -> bool {
-        request.range == IN_USE
-            && self.locks.owners.holders().into_iter().any(|(ino, owner)| {
-                let mut handles = self.locks.owners.handles_of(ino, owner);
-                ino == request.ino && handles.any(|fh| self.handles.has_lost_lock(fh))
-            })
+        let mut handles = self.locks.owners.handles_of_holders(request.ino);
+        request.range == IN_USE && handles.any(|fh| self.handles.has_lost_lock(fh))
     }
 
     /// Makes all I/O through the open handles of `ino` fail until they are closed, as after a lost

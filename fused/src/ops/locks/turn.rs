@@ -37,7 +37,7 @@
 //! committing writer, and also after a large rollback or a restart of fused.
 
 use super::sqlite::{GUARD_OWNER, IN_USE, Need, PENDING, READ, RECOVER, blocking_locks, guard_end};
-use super::{LockIn, header};
+use super::{LockIn, Locks, header};
 use crate::ops::errno::errno;
 use crate::ops::{Completion, Locked, OnResume, Ops, Response, State, Ticket};
 use crate::util::lock;
@@ -62,7 +62,8 @@ const IDLE: Duration = Duration::from_millis(20);
 /// A mount's use of one log.
 #[derive(Default)]
 pub(super) struct Turn {
-    /// The other files, which are remembered in case the mount loses their names.
+    /// The other files, which are remembered in case the mount loses their names.  Only
+    /// `Locks::update_turn` may change them.
     pub index: Option<InodeNo>,
     pub database: Option<InodeNo>,
     /// No lock has been admitted since the index was reset.
@@ -109,16 +110,57 @@ fn conflict(a: LockKind, b: LockKind) -> bool {
     a == Exclusive || b == Exclusive
 }
 
+impl Turn {
+    /// The entries in `Locks::turn_files` for this turn of `wal`.
+    fn file_keys(&self, wal: InodeNo) -> impl Iterator<Item = (InodeNo, InodeNo)> {
+        let files = self.index.into_iter().chain(self.database);
+        files.map(move |file| (file, wal))
+    }
+}
+
+impl Locks {
+    /// The turn of `wal`, created if it is missing.  Records those of its files that are given.
+    fn update_turn(
+        &mut self,
+        wal: InodeNo,
+        index: Option<InodeNo>,
+        database: Option<InodeNo>,
+    ) -> &mut Turn {
+        let turn = self.turns.entry(wal).or_default();
+        let files = (index.or(turn.index), database.or(turn.database));
+        if files != (turn.index, turn.database) {
+            for key in turn.file_keys(wal) {
+                self.turn_files.remove(&key);
+            }
+            (turn.index, turn.database) = files;
+            self.turn_files.extend(turn.file_keys(wal));
+        }
+        turn
+    }
+
+    fn remove_turn(&mut self, wal: InodeNo) -> Option<Turn> {
+        let turn = self.turns.remove(&wal)?;
+        for key in turn.file_keys(wal) {
+            self.turn_files.remove(&key);
+        }
+        Some(turn)
+    }
+
+    /// The turns that have `ino` as their index or database, each with its log.
+    pub(super) fn turns_with(&self, ino: InodeNo) -> impl Iterator<Item = (InodeNo, &Turn)> {
+        let keys = (ino, InodeNo(0))..=(ino, InodeNo(u64::MAX));
+        let logs = self.turn_files.range(keys);
+        logs.filter_map(|(_, wal)| Some((*wal, self.turns.get(wal)?)))
+    }
+}
+
 impl State {
     /// This mount's state for the SQLite log `wal`, created if it is missing.  Also refreshes the
     /// inodes of the log's index and database from the cached names.
     fn turn(&mut self, wal: InodeNo) -> &mut Turn {
         let index = self.sibling(wal, b"-wal", b"-shm");
         let database = self.sibling(wal, b"-wal", b"");
-        let turn = self.locks.turns.entry(wal).or_default();
-        turn.index = index.or(turn.index);
-        turn.database = database.or(turn.database);
-        turn
+        self.locks.update_turn(wal, index, database)
     }
 
     /// Decides whether an SQLite lock `request` may proceed under the guard that the mount has now.
@@ -461,7 +503,7 @@ impl Ops {
                 && !state.uses_log(wal)
                 && state.handles.without_lost_lock(wal).is_empty() =>
             {
-                let index = state.locks.turns.remove(&wal).and_then(|turn| turn.index);
+                let index = state.locks.remove_turn(wal).and_then(|turn| turn.index);
                 index.inspect(|index| state.locks.unwritten.remove(*index, 0..u64::MAX));
                 drop(state);
             }
@@ -537,5 +579,27 @@ impl Ops {
             LockRange::WAL_GUARD,
             move |ops, _| end(ops),
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_turn_is_found_by_its_current_files() {
+        let mut locks = Locks::default();
+        let [wal, index, new_index, database, other_wal] = [2, 3, 4, 5, 6].map(InodeNo);
+        let logs = |locks: &Locks, ino| Vec::from_iter(locks.turns_with(ino).map(|(wal, _)| wal));
+        locks.update_turn(wal, Some(index), Some(database));
+        locks.update_turn(other_wal, None, Some(database));
+        locks.update_turn(wal, None, None);
+        assert_eq!(logs(&locks, index), [wal]);
+        locks.update_turn(wal, Some(new_index), None);
+        assert!(logs(&locks, index).is_empty());
+        assert_eq!(logs(&locks, new_index), [wal]);
+        assert_eq!(logs(&locks, database), [wal, other_wal]);
+        locks.remove_turn(wal);
+        assert_eq!(Vec::from_iter(locks.turn_files), [(database, other_wal)]);
     }
 }

@@ -97,15 +97,15 @@ impl Handles {
     pub fn fail(&mut self, ino: InodeNo, writer: Option<Fh>, error: FsError) {
         self.fail_file(ino, error);
         let writer = writer.filter(|fh| self.get(*fh).is_some_and(|handle| handle.ino == ino));
-        for (fh, handle) in self.table.iter_mut().filter(|(_, it)| it.ino == ino) {
-            handle.errors.fail_fsync(*fh, error);
+        self.update_file(ino, |fh, handle| {
+            handle.errors.fail_fsync(fh, error);
             handle.errors.for_unlock.get_or_insert(error);
-            if writer.map_or(handle.write, |writer| writer == *fh) {
+            if writer.map_or(handle.write, |writer| writer == fh) {
                 handle.errors.own = handle.errors.untold().or(Some(error));
                 handle.errors.is_write_told = false;
-                handle.save(*fh);
+                handle.save(fh);
             }
-        }
+        });
     }
 
     /// Has fsync(2) fail on the handles of `ino` that are opened from now on, until an fsync has
@@ -133,9 +133,9 @@ impl Handles {
 
     /// Has the next release of a write lock fail on each handle of `ino`.
     pub fn fail_unlocks(&mut self, ino: InodeNo, error: FsError) {
-        for handle in self.table.values_mut().filter(|it| it.ino == ino) {
+        self.update_file(ino, |_, handle| {
             handle.errors.for_unlock.get_or_insert(error);
-        }
+        });
     }
 
     /// Gives the new handle `fh` the error of its file, if no fsync(2) has reported that.
@@ -162,8 +162,8 @@ impl Handles {
 
     /// The error of a write to `ino` that its handle has reported to no write(2) or fsync(2).
     pub fn any_error(&self, ino: InodeNo) -> Option<FsError> {
-        let mut handles = self.table.values().filter(|handle| handle.ino == ino);
-        handles.find_map(|handle| handle.errors.untold())
+        let mut handles = self.of_file(ino);
+        handles.find_map(|(_, handle)| handle.errors.untold())
     }
 
     /// Takes the error for an FSYNC of `fh`.  The EIO of `lost_lock` is never cleared.
