@@ -31,7 +31,7 @@ _dfsctl_row() {
 	dfsctl-mirror) options='f:' operands=(Path Directory) ;;
 	dfsctl-put) options='c:fm:o:vx' operands=(Path File) ;;
 	dfsctl-revoke) options='' operands=(Word) ;;
-	dfsctl-rm) options='c:f' operands=(Path) ;;
+	dfsctl-rm) options='c:frIy' operands=(Path) ;;
 	dfsctl-snapshot) options='' commands='diff drop every restore take hold release' ;;
 	dfsctl-snapshot-diff) options='' operands=(Word Word Path) ;;
 	dfsctl-snapshot-drop) options='' operands=(Word) ;;

@@ -43,7 +43,7 @@ _dfsctl_command() {
 		'put:replace a file atomically'
 		'restart:run new programs, keeping the mounts'
 		'revoke:make a join token invalid'
-		'rm:remove a file or empty directory'
+		'rm:remove a file or directory'
 		'snapshot'
 		'txn:change many paths atomically'
 		'minfree:show or set the reserve for root'
@@ -137,6 +137,9 @@ _dfsctl_command() {
 	dfsctl-revoke) specs=(':argument: ') ;;
 	dfsctl-rm) specs=('-c+[only if it has this file version]:version: '
 		'-f[even in a directory that is in use]'
+		'-r[remove a directory with everything below it]'
+		'-I[ask before destroying anything]'
+		'-y[do not ask, even with -I]'
 		:file:_files) ;;
 	dfsctl-snapshot) subcommands=('diff:list what has changed'
 		'drop:remove a snapshot'

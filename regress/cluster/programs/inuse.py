@@ -89,6 +89,7 @@ TOUCHING = [
     (("put", "/top/app/new"), LARGE),
     (("rm", "/top/app/data/rows"), b""),
     (("rm", "/top/app/empty"), b""),
+    *((("rm", "-r", path), b"") for path in ("/top", "/top/app", "/top/app/data", "/top/app/data/rows")),
     txn("mkdir /top/apple/fine", "mkdir /top/app/new"),
     txn("rename /top/app/data /top/out"),
     txn("rename /top/apple /top/app/in"),

@@ -42,10 +42,15 @@ def is_full():
 os.mkdir(f"{A}/dir")
 for name in names:
     mkfile(f"{A}/dir/{name}")
+os.mkdir(f"{A}/tree")
+for name in names[:2000]:
+    mkfile(f"{A}/tree/{name}")
 does(1, "snapshot", "take", "old")
 fd, turns = os.open(f"{A}/filler", os.O_WRONLY | os.O_CREAT), []
 eventually(is_full)
 os.close(fd)
+does(1, "rm", "-r", "/tree")
+check(sorted(os.listdir(f"{CLUSTER}/snap/old/tree")) == names[:2000])
 subprocess.run(["rm", "-r", f"{A}/dir"], check=True)
 check(sorted(os.listdir(f"{CLUSTER}/snap/old/dir")) == names)
 

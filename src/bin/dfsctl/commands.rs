@@ -215,11 +215,12 @@ Run the installed programs in place of the running ones, and apply all of
 dfsd.conf.  The mounts stay in place, with their open files."),
     row("revoke id | token", "", &[Word], Words(revoke), "make a join token invalid", "
 Make an unused join token invalid.  \"show tokens\" lists the IDs."),
-    row("rm [-f] [-c version] path", "c:f", &[Path], Files(files::rm, Some(Audited::Rm)),
-        "remove a file or empty directory", "
+    row("rm [-f] [-c version | -r] path", "c:frIy", &[Path], Files(files::rm, Some(Audited::Rm)),
+        "remove a file or directory", "
 Remove a file or an empty directory.
   -c version   only if it has this file version
-  -f           even in a directory that is in use"),
+  -f           even in a directory that is in use
+  -r           remove a directory with everything below it"),
     row("snapshot", "", &[], Next(SNAPSHOT), "", ""),
     row("txn [-f] [script]", "f", &[File], Files(files::txn, Some(Audited::Txn)),
         "change many paths atomically", "

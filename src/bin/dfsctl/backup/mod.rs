@@ -13,6 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! The commands that copy trees: export, import, mirror, snapshot diff and snapshot restore.
+//! rm -r is here too, because it shares their writer.
 //!
 //! | module              | job                                                      |
 //! | ------------------- | -------------------------------------------------------- |
@@ -23,6 +24,7 @@
 //! | `diff`              | walking one tree or two; snapshot diff                   |
 //! | `tree`              | reading names and attributes                             |
 //! | `writer`            | changing the live tree                                   |
+//! | `remove`            | rm -r                                                    |
 //! | `status`            | asking for the status of the node                        |
 //! | `offline`           | starting a raftd on the data directory of a stopped node |
 
@@ -34,6 +36,7 @@ mod format;
 pub mod import;
 pub mod mirror;
 pub(crate) mod offline;
+pub mod remove;
 pub mod restore;
 mod status;
 mod tree;

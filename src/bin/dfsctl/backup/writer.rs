@@ -19,14 +19,17 @@
 //! succeeded.  A failure is returned by a later call, and nothing more is sent until `abandon`.
 //! raftd reads requests even while its replies are not read, so a full socket is no deadlock.
 
+pub mod postorder;
+
 use crate::files::report::{Failure, Outcome};
 use crate::files::session::{Answer, Session, unexpected_reply};
 use common::fs::{
-    Attr, BLOCK, Cookie, Dirent, FsError, IO_MAX, InodeNo, KillPriv, ReqId, S_IFDIR, S_IFMT,
-    S_IFREG, SetAttr, SetTime, Time,
+    Attr, BLOCK, Cookie, Dirent, FsError, IO_MAX, InodeNo, KillPriv, ReqId, S_IFMT, S_IFREG,
+    SetAttr, SetTime, Time,
 };
 use common::msg::{FsOp, FsRep};
 use common::xattr::{ACL_ACCESS, ACL_DEFAULT, XattrMode};
+use postorder::{Postorder, Visit};
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Display;
@@ -416,24 +419,20 @@ impl Writer {
         if !is_dir {
             return self.unlink(&ino.into(), dir, name.to_vec());
         }
-        // Each directory on the way down, with its name and its listing.
-        let mut levels = vec![(Handle::from(ino), name.to_vec(), Entries::of(ino))];
-        while let Some((handle, name, entries)) = levels.last_mut() {
-            match entries.next(self)? {
-                Some(entry) if entry.kind == S_IFDIR => {
-                    levels.push((entry.ino.into(), entry.name, Entries::of(entry.ino)));
-                }
-                Some(entry) => self.unlink(&entry.ino.into(), handle, entry.name)?,
-                None => {
-                    let emptied = handle.clone();
-                    let name = std::mem::take(name);
-                    levels.pop();
-                    let parent = levels.last().map_or(dir, |(parent, ..)| parent);
-                    self.rmdir(&emptied, parent, name)?;
-                }
-            }
+        let mut walk = Postorder::new(dir, name, ino);
+        while let Some(visit) = walk.next(self)? {
+            self.remove_visited(visit)?;
         }
         Ok(())
+    }
+
+    /// Removes one entry of a walk, whose earlier entries have been passed here too.
+    pub fn remove_visited(&mut self, visit: Visit) -> Outcome {
+        if visit.is_dir {
+            self.rmdir(&visit.inode, &visit.dir, visit.name)
+        } else {
+            self.unlink(&visit.inode, &visit.dir, visit.name)
+        }
     }
 
     /// Removes one name of a file that is not a directory, after the earlier steps of its inode.
@@ -453,6 +452,12 @@ impl Writer {
     /// Waits until every step is committed.
     pub fn flush(&mut self) -> Outcome {
         self.run_until(|writer| writer.steps == 0)
+    }
+
+    /// Like `flush`, and returns the session.  The caller must wait for each request that it sends.
+    pub fn idle_session(&mut self) -> Outcome<&mut Session> {
+        self.flush()?;
+        Ok(&mut self.session)
     }
 
     /// Like `flush`, and also waits until the mounts of this node show the changes.
@@ -636,6 +641,7 @@ pub struct Entries {
     /// The last position at the start, so that new entries cannot prolong the listing.
     end: Option<Cookie>,
     page: std::vec::IntoIter<Dirent>,
+    may_be_removed: bool,
 }
 
 impl Entries {
@@ -645,6 +651,15 @@ impl Entries {
             after: Cookie(0),
             end: None,
             page: Vec::new().into_iter(),
+            may_be_removed: false,
+        }
+    }
+
+    /// Like `of`, but the listing ends without a failure if the directory is removed.
+    pub fn until_removed(ino: InodeNo) -> Entries {
+        Entries {
+            may_be_removed: true,
+            ..Entries::of(ino)
         }
     }
 
@@ -661,7 +676,10 @@ impl Entries {
                 size: LISTING_BYTES,
                 plus: false,
             };
-            let reply = writer.call(readdir)?.map_err(|e| writer.failure(e))?;
+            let reply = match writer.call(readdir)? {
+                Err(FsError::NotFound | FsError::Stale) if self.may_be_removed => return Ok(None),
+                result => result.map_err(|e| writer.failure(e))?,
+            };
             let FsRep::Dirents { entries, last } = reply else {
                 return Err(unexpected_reply());
             };

@@ -273,14 +273,11 @@ impl<'a> Upload<'a> {
         let id = self
             .session
             .send(FsOp::Transaction(transaction), Vec::new())?;
-        let answer = self.wait(id).map_err(Failure::in_doubt)?;
-        let failure = match answer.result.ok_or_else(unexpected_reply)? {
-            Ok(FsRep::Done) => return Ok(()),
-            Ok(FsRep::Aborted(abort)) => self.explain(abort).unwrap_or_else(unexpected_reply),
-            // These are raised before the transaction is proposed.
-            Err(e @ (FsError::NoQuorum | FsError::Unsupported | FsError::TooBig)) => refused(e),
-            Err(e) => return Err(Failure::error(e).in_doubt()),
-            Ok(_) => return Err(unexpected_reply().in_doubt()),
+        let failure = match verdict(self.wait(id)) {
+            Ok(None) => return Ok(()),
+            Ok(Some(abort)) => self.explain(abort).unwrap_or_else(unexpected_reply),
+            Err(failure @ Failure::Unknown(_)) => return Err(failure),
+            Err(failure) => failure,
         };
         Err(self.failed.take().unwrap_or(failure))
     }
@@ -313,6 +310,19 @@ impl<'a> Upload<'a> {
                 Failure::Condition(format!("condition failed: {state}")).at(item)
             }
         })
+    }
+}
+
+/// Interprets the wait for a transaction that has been sent.  Returns None if it is committed.
+pub fn verdict(waited: Outcome<Answer>) -> Outcome<Option<Abort>> {
+    let answer = waited.map_err(Failure::in_doubt)?;
+    match answer.result.ok_or_else(unexpected_reply)? {
+        Ok(FsRep::Done) => Ok(None),
+        Ok(FsRep::Aborted(abort)) => Ok(Some(abort)),
+        // These are raised before the transaction is proposed.
+        Err(e @ (FsError::NoQuorum | FsError::Unsupported | FsError::TooBig)) => Err(refused(e)),
+        Err(e) => Err(Failure::error(e).in_doubt()),
+        Ok(_) => Err(unexpected_reply().in_doubt()),
     }
 }
 

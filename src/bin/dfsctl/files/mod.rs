@@ -26,7 +26,7 @@
 //! | `session`          | requests to raftd, and their time limit             |
 //! | `report`           | failures with their exit status; the progress line  |
 
-mod commit;
+pub mod commit;
 mod get;
 pub mod in_use;
 mod ls;
@@ -39,6 +39,7 @@ pub mod session;
 
 pub use quote::escape;
 
+use crate::backup::remove::remove_tree;
 use crate::client::restrict;
 use common::getopt::Args;
 use common::log_warn;
@@ -126,18 +127,30 @@ pub fn put(args: Args, socket: &Path, _as_json: bool) -> Outcome {
     Ok(())
 }
 
-/// Runs dfsctl rm.  With -c, the file must have the given version.
+/// Runs dfsctl rm.  With -c, the file must have the given version.  With -r, a directory is
+/// removed with everything below it.
 pub fn rm(args: Args, socket: &Path, _as_json: bool) -> Outcome {
     let versions = Vec::from_iter(args.options.iter().filter(|(option, _)| *option == 'c'));
     let (path, expect) = match (args.operands.as_slice(), versions.as_slice()) {
         ([path], []) => (path, None),
+        // The version of a directory says nothing about its subdirectories.
+        ([_], [_]) if args.has('r') => return Err(Failure::Usage),
         ([path], [(_, version)]) => (path, Some(plan::version(&version.to_string_lossy())?)),
         _ => return Err(Failure::Usage),
     };
     let path = UserPath::from_os(path)?;
+    let mut session = attach(socket, "stdio")?;
+    if args.has('r') {
+        let top = session.locate(&path)?;
+        let attr = session.stat(&top).map_err(|failure| failure.at(&path))?;
+        // The root is refused below.
+        if attr.is_dir() && top.names().next().is_some() {
+            return remove_tree(session, top, attr.ino, args.has('f'));
+        }
+    }
     let expect = expect.map(Expect::Version);
     let plan = Plan::single(path, expect, Action::Remove);
-    commit::commit(&mut attach(socket, "stdio")?, &plan, args.has('f')).map(drop)
+    commit::commit(&mut session, &plan, args.has('f')).map(drop)
 }
 
 /// Runs dfsctl txn, which commits a script from a file or stdin as one transaction.

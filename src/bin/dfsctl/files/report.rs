@@ -78,7 +78,7 @@ impl Failure {
     }
 }
 
-/// The progress line of one transfer.  It is erased when this is dropped.
+/// The progress line of one transfer or removal.  It is erased when this is dropped.
 pub struct Progress {
     name: String,
     total: Option<u64>,
@@ -99,15 +99,31 @@ impl Progress {
 
     /// Shows that `bytes` have been transferred in all, at most once per `PROGRESS_INTERVAL`.
     pub fn update(&mut self, bytes: u64) {
-        if self.shown.unwrap_or(self.started).elapsed() < PROGRESS_INTERVAL {
+        if !self.begin_line() {
             return;
         }
-        self.shown = Some(Instant::now());
         let rate = size((bytes as f64 / self.started.elapsed().as_secs_f64()) as u64);
         let total = self.total.map(|total| format!(" of {}", size(total)));
         let name = &self.name;
         let total = total.unwrap_or_default();
         show_progress(&format!("{name}: {}{total}, {rate}/s", size(bytes)));
+    }
+
+    /// Like `update`, for the number of directory entries that have been removed.
+    pub fn update_removed(&mut self, entries: u64) {
+        if self.begin_line() {
+            let rate = entries as f64 / self.started.elapsed().as_secs_f64();
+            show_progress(&format!("{}: {entries} removed, {rate:.0}/s", self.name));
+        }
+    }
+
+    /// Returns whether a line is due, and then counts it as shown.
+    fn begin_line(&mut self) -> bool {
+        let is_due = self.shown.unwrap_or(self.started).elapsed() >= PROGRESS_INTERVAL;
+        if is_due {
+            self.shown = Some(Instant::now());
+        }
+        is_due
     }
 }
 
