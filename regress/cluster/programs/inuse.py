@@ -90,6 +90,7 @@ TOUCHING = [
     (("rm", "/top/app/data/rows"), b""),
     (("rm", "/top/app/empty"), b""),
     *((("rm", "-r", path), b"") for path in ("/top", "/top/app", "/top/app/data", "/top/app/data/rows")),
+    (("rm", "-rf", "/top"), b""),
     txn("mkdir /top/apple/fine", "mkdir /top/app/new"),
     txn("rename /top/app/data /top/out"),
     txn("rename /top/apple /top/app/in"),
@@ -126,10 +127,11 @@ with locked(VOLUME) as holder:
     does(1, "txn", data=b"mkdir /top/app\ncommit\n")
     os.rename(f"{A}/top/renamed", f"{A}/top/app")
 
+    advice(refusal(1, "rm", "/top/app/empty"), ", or add -f")
     _, _, _, _, wrapper = advice(
-        refusal(1, "rm", "/top/app/empty"),
+        refusal(1, "rm", "-rf", "/top/app/empty"),
         "{}: {} is in use by dfsctl lock, process {} on node {}: nothing has changed: "
-        "stop that command on all nodes, run this one under dfsctl lock {}, or add -f",
+        "stop that command on all nodes, or run this one under dfsctl lock {}",
     )
 shell(1, f"dfsctl lock {wrapper} {shlex.join(command(1, 'rm', '/top/app/empty'))}")
 reset()
@@ -260,7 +262,8 @@ eventually(lambda: state_of_service() == "running", "not running")
 os.rename(f"{A}/top/app", f"{A}/top/renamed")
 restore = ("snapshot", "restore", "next", "/top")
 _, reason, name = advice(
-    refusal(1, *restore), "{}: {}: nothing has changed: run dfsctl service stop {}, or add -f"
+    refusal(1, *restore).replace(", or add -f", ""),
+    "{}: {}: nothing has changed: run dfsctl service stop {}",
 )
 same(reason, "/top: /top/renamed is in use by service app on node 2")
 shell(1, f"dfsctl service stop {name}")

@@ -24,7 +24,7 @@ use super::writer::postorder::Postorder;
 use crate::confirm::confirm_loss;
 use crate::files::commit::verdict;
 use crate::files::escape;
-use crate::files::in_use::{Guard, Pace};
+use crate::files::in_use::Guard;
 use crate::files::report::{Failure, Outcome, Progress};
 use crate::files::session::{Session, unexpected_reply};
 use common::fs::{FsError, InodeNo};
@@ -64,12 +64,10 @@ struct Removal {
     progress: Progress,
 }
 
-/// Removes the directory `ino` at `path`, which is not the root.  `is_forced` lets it remove
-/// directories that are in use.
-pub fn remove_tree(mut session: Session, path: TreePath, ino: InodeNo, is_forced: bool) -> Outcome {
+/// Removes the directory `ino` at `path`, which is not the root.
+pub fn remove_tree(mut session: Session, path: TreePath, ino: InodeNo) -> Outcome {
     let label = escape(&path.0);
-    // A removal cannot make the directory of a waiting service appear.
-    let guard = Guard::new([&path], Pace::Atomic, is_forced);
+    let guard = Guard::for_removal(&path);
     guard.check(&mut session)?;
     confirm_loss(&format!("{label}: removing it with everything below it"))?;
     // The confirmation may have taken any time.

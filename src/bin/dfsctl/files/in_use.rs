@@ -33,6 +33,7 @@ pub struct Guard {
     /// Empty if the command is forced.
     paths: Vec<TreePath>,
     pace: Pace,
+    can_force: bool,
 }
 
 /// How the changes of a command become visible.
@@ -52,7 +53,20 @@ impl Guard {
         is_forced: bool,
     ) -> Guard {
         let paths = paths.into_iter().filter(|_| !is_forced).cloned().collect();
-        Guard { paths, pace }
+        Guard {
+            paths,
+            pace,
+            can_force: true,
+        }
+    }
+
+    /// For the removal of a tree, which -f does not force: users type rm -rf out of habit.  It cannot
+    /// make the directory of a waiting service appear.
+    pub fn for_removal(path: &TreePath) -> Guard {
+        Guard {
+            can_force: false,
+            ..Guard::new([path], Pace::Atomic, false)
+        }
     }
 
     /// Fails if one of the paths overlaps a directory that is in use, except by the caller.
@@ -84,10 +98,14 @@ impl Guard {
             User::Lock { pid, fence, .. } => !own.contains(fence, pid),
             User::Service { .. } => it.dir.is_some() || self.pace == Pace::Gradual,
         };
-        match found.iter().find(objects) {
-            Some(in_use) => Err(Failure::Error(self.refusal(session, in_use)?)),
-            None => Ok(()),
+        let Some(in_use) = found.iter().find(objects) else {
+            return Ok(());
+        };
+        let mut refusal = self.refusal(session, in_use)?;
+        if self.can_force {
+            refusal += ", or add -f";
         }
+        Err(Failure::Error(refusal))
     }
 
     /// The message that names the directory, its user and the remedy.
@@ -102,7 +120,7 @@ impl Guard {
                 format!(
                     "{path}: {dir} is in use by dfsctl lock, process {pid} on node {node}: \
                      nothing has changed: stop that command on all nodes, \
-                     run this one under dfsctl lock {word}, or add -f"
+                     or run this one under dfsctl lock {word}"
                 )
             }
             (User::Lock { .. }, None) => return Err(unexpected_reply()),
@@ -115,9 +133,7 @@ impl Guard {
                     }
                     None => format!("service {name} would start before its directory is complete"),
                 };
-                format!(
-                    "{path}: {state}: nothing has changed: run dfsctl service stop {name}, or add -f"
-                )
+                format!("{path}: {state}: nothing has changed: run dfsctl service stop {name}")
             }
         })
     }

@@ -145,7 +145,7 @@ pub fn rm(args: Args, socket: &Path, _as_json: bool) -> Outcome {
         let attr = session.stat(&top).map_err(|failure| failure.at(&path))?;
         // The root is refused below.
         if attr.is_dir() && top.names().next().is_some() {
-            return remove_tree(session, top, attr.ino, args.has('f'));
+            return remove_tree(session, top, attr.ino);
         }
     }
     let expect = expect.map(Expect::Version);
