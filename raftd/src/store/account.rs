@@ -32,17 +32,25 @@
 //! Later entries cannot be freed, so beyond `log_allowance` the log waits for a checkpoint.
 
 use super::reserves::{Backlog, Use, inode_floor, is_exhausted};
+use crate::env::clock::Instant;
 use crate::env::file::Disk;
 use crate::env::tuning::{orders_allocation, scaled};
 use crate::util::Mutex;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A checkpoint is not worth its flushes for less log than this.
 const LOG_MIN: u64 = 4 << 20;
 /// An allowance for the copies that one entry makes for snapshots.  For more, its jobs take the
 /// space of dead files and spare segments themselves (file_io.rs).
 const COPY_BYTES: u64 = 8 << 20;
+/// What entries may need, and for how long, before a disk with plenty of room is measured again.
+const CREDIT: Need = Need {
+    bytes: 64 << 20,
+    files: 1024,
+};
+const CREDIT_TIME: Duration = Duration::from_millis(10);
 /// With plenty of space, the log may always grow to this size, which the default reserve covers.
 const LOG_ALLOWANCE_MIN: u64 = 512 << 20;
 
@@ -107,6 +115,8 @@ struct State {
 pub struct Account {
     state: Mutex<State>,
     log_claims: Arc<()>,
+    /// What is left of `CREDIT`, and until when.
+    credit: Mutex<Option<(Need, Instant)>>,
 }
 
 impl Account {
@@ -246,6 +256,35 @@ impl Account {
         } else {
             is_early.then_some(Urgency::Early)
         }
+    }
+
+    /// Like `urgency`, but need not measure the disk for each entry: one that has room for `CREDIT`
+    /// too is not measured again until entries have used that up, or for `CREDIT_TIME`.
+    pub fn urgency_on_credit(
+        &self,
+        need: Need,
+        disk: impl FnOnce() -> io::Result<Disk>,
+    ) -> Option<Urgency> {
+        let now = Instant::now();
+        let mut credit = self.credit.lock();
+        *credit = credit.and_then(|(left, until)| {
+            let bytes = left.bytes.checked_sub(need.bytes)?;
+            let files = left.files.checked_sub(need.files)?;
+            (now < until).then_some((Need { bytes, files }, until))
+        });
+        if credit.is_some() {
+            return None;
+        }
+        let disk = disk().ok()?;
+        let bytes = scaled(CREDIT.bytes);
+        let rest = self.state.lock().backlog.subtract_from(disk);
+        let has_room = Use::Apply.available(rest) / 4 > need.bytes.saturating_add(bytes)
+            && rest.inodes_free / 4 > inode_floor(rest) + need.files + CREDIT.files;
+        let urgency = self.urgency(need, || Ok(disk));
+        if has_room && urgency.is_none() {
+            *credit = Some((Need { bytes, ..CREDIT }, now + CREDIT_TIME));
+        }
+        urgency
     }
 
     /// Notes whether apply is waiting.  The backlog then lacks the needs of some committed entries,

@@ -305,8 +305,11 @@ impl Store {
 /// full for them, and for the end of any `pause_apply`.  The returned guard keeps out the next
 /// pause.
 pub(super) async fn make_space(store: &Store, need: Need) -> MutexGuard<'_, ()> {
-    let urgency = (need.files > 0 && !store.is_witness())
-        .then(|| store.account().urgency(need, || store.data.disk()));
+    let urgency = (need.files > 0 && !store.is_witness()).then(|| {
+        store
+            .account()
+            .urgency_on_credit(need, || store.data.disk())
+    });
     // Jobs can free some bytes without a checkpoint, but no inodes.
     let is_optional = urgency.flatten().and_then(|urgency| match urgency {
         Urgency::Early => {

@@ -26,6 +26,8 @@
 //! | a job that lacks space | all earlier jobs, which may free it or need it first |
 //! | apply | a disk that returns errors or is low on space (account.rs), and the limits on memory |
 //!
+//! Consecutive small writes become one job while they wait.
+//!
 //! A copy for a snapshot is made in the queue of its source, before the source changes.  Until it
 //! is done, everything else for that copy goes in the same queue.
 
@@ -33,6 +35,7 @@ mod job;
 
 pub(super) use self::job::Job;
 use super::account::Account;
+use super::reserves::Backlog;
 use crate::env::clock::{Instant, timeout};
 use crate::env::tuning::scaled;
 use crate::fs::DataOp;
@@ -502,8 +505,9 @@ impl Queues {
         state.start_worker = Some(start);
     }
 
-    /// Queues a job.  The caller holds the metadata lock, and calls `end_entry` afterwards.
-    pub(super) fn push(&self, mut job: Job) {
+    /// Queues a job.  The caller holds the metadata lock, and calls `end_entry` afterwards.  A job
+    /// of an entry that `is_inherited` from before the start is a replay, and stays on its own.
+    pub(super) fn push(&self, mut job: Job, is_inherited: impl Fn(u64) -> bool) {
         let mut state = self.state.lock();
         let file = job.op.ino();
         let key = match job.op {
@@ -520,8 +524,42 @@ impl Queues {
                 Location::Memory(Bytes::copy_from_slice(bytes))
             };
         }
-        self.account.charge(job.backlog());
-        state.append(key, file, Action::Run(job));
+        if self.join(&mut state, key, &job, is_inherited).is_none() {
+            self.account.charge(job.backlog());
+            state.append(key, file, Action::Run(job));
+        }
+    }
+
+    /// Adds the write `job` to the last one of queue `key`, if it continues that and no worker has
+    /// begun it.  None if it needs an item of its own.
+    fn join(
+        &self,
+        state: &mut State,
+        key: InodeNo,
+        job: &Job,
+        is_inherited: impl Fn(u64) -> bool,
+    ) -> Option<()> {
+        let queue = state.queues.get_mut(&key)?;
+        let item = queue.items.back_mut()?;
+        let Some(Action::Run(last)) = &mut item.action else {
+            return None;
+        };
+        // It would overtake the later items of other queues, whose space it must not take.
+        let Backlog { bytes, files, .. } = job.backlog();
+        let keeps_order = item.seq == state.last_seq || bytes + files == 0;
+        if !keeps_order || !last.is_continued_by(job) || is_inherited(last.index) {
+            return None;
+        }
+        let load = Load::of(last);
+        let backlog = last.backlog();
+        last.extend(job);
+        self.account.charge(last.backlog());
+        self.account.release(backlog);
+        for total in [&mut queue.load, &mut state.load] {
+            total.subtract(load);
+            total.add(Load::of(last));
+        }
+        Some(())
     }
 
     /// Records that entry `index` is applied.  Returns the entry up to which all jobs are done.

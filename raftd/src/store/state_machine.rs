@@ -396,7 +396,7 @@ impl Applier {
                 _ => (Payload::none(), 0),
             };
             new_bytes = new_bytes.saturating_sub(allocates);
-            self.store.queues.push(Job {
+            let job = Job {
                 index,
                 step,
                 op,
@@ -404,7 +404,9 @@ impl Applier {
                 payload,
                 allocates,
                 edges: None,
-            });
+            };
+            let is_inherited = |index| self.store.is_inherited(index);
+            self.store.queues.push(job, is_inherited);
         }
     }
 }

@@ -340,3 +340,27 @@ fn a_checkpoint_that_exhausts_the_disk_is_not_taken_for_another_program() {
     free.set(0);
     assert!(account.is_filled_by_others(disk()));
 }
+
+#[test]
+fn only_a_disk_with_plenty_of_room_is_measured_less_often() {
+    let measures = |free: u64, bytes: u64| {
+        let account = Account::default();
+        let disk = Disk {
+            free,
+            inodes_free: 1 << 30,
+            ..Disk::default()
+        };
+        let is_measured = |_: &u32| {
+            let mut is_measured = false;
+            account.urgency_on_credit(Need { bytes, files: 1 }, || {
+                is_measured = true;
+                Ok(disk)
+            });
+            is_measured
+        };
+        (0..100).filter(is_measured).count()
+    };
+    assert!(measures(1 << 40, BLOCK) < 100);
+    assert_eq!(measures(1 << 40, CREDIT.bytes + 1), 100);
+    assert_eq!(measures(2 * CREDIT.bytes, BLOCK), 100);
+}

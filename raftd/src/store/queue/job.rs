@@ -16,9 +16,11 @@
 
 use crate::fs::DataOp;
 use crate::fs::file_limit::checksum_files;
-use crate::fs::payload::Payload;
+use crate::fs::payload::{Location, Payload};
 use crate::store::checksum::Edges;
+use crate::store::indirect::WRITE_MIN;
 use crate::store::reserves::Backlog;
+use bytes::BytesMut;
 
 pub(in crate::store) struct Job {
     /// The log entry, and the number of the operation within it.
@@ -36,6 +38,46 @@ pub(in crate::store) struct Job {
 }
 
 impl Job {
+    /// Whether `next` is a write that continues this one, so that one job can make both.  Together
+    /// they must be too small for an indirect write, whose bytes may be in place already.
+    pub fn is_continued_by(&self, next: &Job) -> bool {
+        let DataOp::Write {
+            ino,
+            offset,
+            mask: None,
+        } = self.op
+        else {
+            return false;
+        };
+        let end = offset + u64::from(self.payload.len);
+        let continuation = DataOp::Write {
+            ino,
+            offset: end,
+            mask: None,
+        };
+        let is_in_memory = |job: &Job| matches!(job.payload.at, Location::Memory(_));
+        next.op == continuation
+            && next.old_size == self.old_size.max(end)
+            && ((self.payload.len + next.payload.len) as usize) < WRITE_MIN
+            && is_in_memory(self)
+            && is_in_memory(next)
+            && self.edges.is_none()
+    }
+
+    /// Takes over the write `next`, which continues this one.
+    pub fn extend(&mut self, next: &Job) {
+        if let (Location::Memory(bytes), Location::Memory(more)) =
+            (&mut self.payload.at, &next.payload.at)
+        {
+            let mut joined = BytesMut::from(std::mem::take(bytes));
+            joined.extend_from_slice(more);
+            *bytes = joined.freeze();
+            self.payload.crc = crc32c::crc32c_append(self.payload.crc, more);
+            self.payload.len += next.payload.len;
+            self.allocates += next.allocates;
+        }
+    }
+
     /// The space that the job has yet to take or free.
     pub fn backlog(&self) -> Backlog {
         let mut backlog = Backlog::default();
