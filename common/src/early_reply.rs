@@ -47,6 +47,8 @@ pub struct WriteFacts {
     pub async_append: bool,
     /// The write uses the bulk channel, where a later request could overtake it.
     pub on_bulk: bool,
+    /// Known to raftd: the write is large, so fused sends no further one until it is `Accepted`.
+    pub is_large: bool,
     /// The write begins below the end of its file while a snapshot exists, so it may need a copy.
     pub overwrites: bool,
     /// The file system or some quota is nearly full.
@@ -78,11 +80,11 @@ impl WriteFacts {
         }
         // fused cannot tell whether these writes are safe to acknowledge, so it waits for raftd.
         let raftd_decides = self.overwrites || self.any_space_low;
-        if self.on_bulk || raftd_decides || (self.predicted && self.append) {
+        if self.on_bulk || self.is_large || raftd_decides || (self.predicted && self.append) {
             return Returns::WhenQueued;
         }
         if self.control_full {
-            // raftd does not know that fused waits, and so sends no `Accepted`.
+            // raftd does not know that fused waits, and sends `Accepted` only for a large write.
             return Returns::WhenApplied;
         }
         Returns::AtOnce
@@ -102,6 +104,7 @@ mod tests {
                 "append" => &mut facts.append,
                 "async_append" => &mut facts.async_append,
                 "on_bulk" => &mut facts.on_bulk,
+                "is_large" => &mut facts.is_large,
                 "overwrites" => &mut facts.overwrites,
                 "any_space_low" => &mut facts.any_space_low,
                 "control_full" => &mut facts.control_full,
@@ -121,6 +124,8 @@ mod tests {
         let table = [
             ("", AtOnce),
             ("on_bulk", WhenQueued),
+            ("is_large", WhenQueued),
+            ("is_large long_queue", WhenApplied),
             ("control_full", WhenApplied),
             ("control_full overwrites", WhenQueued),
             ("long_queue", WhenApplied),

@@ -37,7 +37,7 @@ pub use crate::sys::mount::Kernel;
 pub use claim::{Claim, MountKey};
 pub use describe::{Class, Description, Reads};
 pub use grant::CacheGrant;
-pub use health::{DIR_LOCKS_MAX, FENCED_MAX, FencedHolder, Hang};
+pub use health::{DIR_LOCKS_MAX, DiskRead, FENCED_MAX, FencedHolder, Hang};
 pub use parent::{FusedToParent, ParentToFused, ParentToRaftd, RaftdToParent};
 
 use crate::fs::{
@@ -60,7 +60,7 @@ use std::time::Duration;
 /// One of the two channels between a fused and raftd.  Messages are ordered within a channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChannelKind {
-    /// All messages that do not use Bulk, including small writes.
+    /// All messages that do not use Bulk, including small writes and joined ones.
     Control,
     /// Large writes from fused, and Data replies from raftd.
     Bulk,
@@ -73,6 +73,8 @@ pub const FUSED_FRAME_MAX: usize = IO_MAX + 16384;
 /// The number of block checksums that one request fetches, and that come with Opened.
 pub const CHECKSUM_WINDOW: u64 = 4096;
 pub const CHECKSUMS_AT_OPEN: u64 = 256;
+/// A write of more bytes is large.  raftd sends `Accepted` for it, on whichever channel it came.
+pub const SMALL_WRITE_MAX: usize = 16384;
 /// The socket buffer sizes of the two channels, in bytes.
 pub const CONTROL_BUF: usize = 1 << 20;
 pub const BULK_BUF: usize = 4 << 20;
@@ -140,6 +142,10 @@ pub enum FusedToRaftd {
         number: u64,
         locks: Vec<(InodeNo, LockKind)>,
     },
+    /// fused holds an acknowledged write back, so that further ones can join it.  That is the next
+    /// Write on the control channel.  If the write is large, its call returns only when raftd has
+    /// answered this announcement with `Accepted` for its ID, which is `confirm`.
+    Corked { confirm: Option<ReqId> },
 }
 
 /// What the system call behind an Open has got from its lookup of the inode.
@@ -150,14 +156,6 @@ pub enum LookedUp {
     Pinned,
     /// Like Pinned, and the lookup has had a read barrier or a lease, so the Open needs none.
     Current,
-}
-
-/// An unfinished read of a backing file by fused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DiskRead {
-    pub number: u64,
-    pub ino: InodeNo,
-    pub uid: u32,
 }
 
 /// A file system operation.  Inode numbers are mount-local: the root of the subtree is 1.
@@ -573,6 +571,8 @@ pub enum RaftdToFused {
     Member(bool),
     /// Asks for the locks that the kernel has granted on directories of the mount.
     ListDirLocks { number: u64 },
+    /// Asks for the write that `Corked` has announced.
+    Uncork,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -652,6 +652,7 @@ message!(FusedToRaftd, 5, {
     FusedToRaftd::WroteBack { .. } => "IMSG_FS_WROTE_BACK",
     FusedToRaftd::MappingClosed { .. } => "IMSG_FS_MAPPING_CLOSED",
     FusedToRaftd::DirLocks { .. } => "IMSG_DIR_LOCKS",
+    FusedToRaftd::Corked { .. } => "IMSG_FS_CORKED",
 }, bulk: FusedToRaftd::Req { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. }
    | FusedToRaftd::Retry { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. } => *len as usize);
 
@@ -686,6 +687,7 @@ message!(RaftdToFused, 6, {
     RaftdToFused::Drain { .. } => "IMSG_FS_DRAIN",
     RaftdToFused::Member(..) => "IMSG_MEMBER",
     RaftdToFused::ListDirLocks { .. } => "IMSG_LIST_DIR_LOCKS",
+    RaftdToFused::Uncork => "IMSG_FS_UNCORK",
 }, fd: RaftdToFused::Rep { result: Ok(FsRep::Opened { .. }), .. } | RaftdToFused::Backing { .. }
    | RaftdToFused::ReadLease { .. },
    bulk: RaftdToFused::Rep { result: Ok(FsRep::Data { len, .. }), .. } => *len as usize);

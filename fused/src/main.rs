@@ -51,7 +51,7 @@
 //! disk, and responds.  `ops::dispatch` receives the response, ends the pending write and resumes
 //! the reads, fsync(2) and close(2) that wait for it.  On other nodes raftd sends `InvalInode`,
 //! which passes through `ops::invalidate`, `state::invalidate` and `kernel::notify` to the kernel.
-//! With `async append`, a small append may first be held back and merged (`raftd::cork`).
+//! Consecutive writes are first held back and joined (`ops::data::joining`).
 //!
 //! # Invariants
 //!

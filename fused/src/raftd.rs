@@ -24,10 +24,10 @@ use common::fatal;
 use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
 use common::msg::{Claim, FUSED_FRAME_MAX, FusedToRaftd, RaftdToFused};
 use common::sys::poll::{self, PollFlags};
-use cork::Corked;
+use cork::Cork;
 use ledger::Ledger;
 use payload::Payload;
-pub use payload::{SMALL_PAYLOAD_MAX, free_spare_buffers};
+pub use payload::free_spare_buffers;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Instant;
@@ -45,7 +45,7 @@ pub type Reader = ImsgReader<RaftdToFused>;
 pub struct RaftdChannel {
     writer: Mutex<Option<Writer>>,
     /// Locked after `writer`, and never during a write to the socket.
-    corked: Mutex<Option<Corked>>,
+    cork: Mutex<Cork>,
     /// Wakes the writer thread when data is left in the queue.
     queued: Condvar,
     /// Signalled when the queue is below `QUEUED_MAX`.
@@ -134,13 +134,13 @@ impl RaftdChannel {
         self.send_after_corked(Some((msg, Payload::new(payload))));
     }
 
-    /// Sends the corked append, if there is one, and then `next`.
+    /// Sends the messages that are due or that `next` must follow (cork.rs), and then `next`.
     fn send_after_corked(&self, next: Option<(&FusedToRaftd, Payload)>) {
         let mut connected = lock(&self.writer);
-        let corked = lock(&self.corked).take();
-        let corked = corked.as_ref().map(|c| (&c.request, Payload::new(&c.data)));
+        let before = lock(&self.cork).take_before(next.as_ref().map(|(msg, _)| *msg));
+        let before = before.iter().map(|(msg, payload)| (msg, payload.clone()));
         let idle = queued_bytes(&connected) == 0;
-        for (msg, payload) in corked.into_iter().chain(next) {
+        for (msg, payload) in before.chain(next) {
             let may_send = self.ledger().admit(msg, &payload);
             if let Some(writer) = connected.as_mut().filter(|_| may_send) {
                 compose(writer, msg, payload);

@@ -61,8 +61,8 @@ fn the_last_append_is_sent_without_a_further_call() {
         return;
     };
     log.write_all(b"a").unwrap();
-    log.write_all(b"b").unwrap();
     m.raftd.wait_held(1);
+    log.write_all(b"b").unwrap();
     m.raftd.apply_held();
     m.raftd.wait_asked("write", 2);
     assert_eq!(m.raftd.contents("log"), b"first\nab");

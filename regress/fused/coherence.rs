@@ -567,7 +567,8 @@ fn reads_wait_for_pending_writes(c: &impl Client) {
     // Neither write covers a whole page, so the kernel must read the bytes around them.
     c.pwrite(&f, b"new", 100).unwrap();
     c.pwrite(&f, b"more", 10_000).unwrap();
-    c.raftd().wait_held(2);
+    // fused may still have the second.
+    c.raftd().wait_held(1);
     let asked = || c.raftd().asked("lookup") + c.raftd().asked("open");
     let before = asked();
     thread::scope(|s| {

@@ -41,6 +41,7 @@ mod grants;
 mod groups;
 mod init;
 mod joined;
+mod joining;
 mod kernel;
 mod malformed;
 mod mapped;

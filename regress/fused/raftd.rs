@@ -308,6 +308,12 @@ impl MockRaftd {
             match imsg.msg {
                 FusedToRaftd::Req { id, cred, op } => self.request(id, cred, op, data),
                 FusedToRaftd::Drained { number } => self.state().drained = number,
+                FusedToRaftd::Corked { confirm } => {
+                    let is_silent = matches!(self.state().mode, Mode::Silent | Mode::Mute);
+                    if let Some(id) = confirm.filter(|_| !is_silent) {
+                        self.send(&RaftdToFused::Accepted { id, attr: None }, None, &[]);
+                    }
+                }
                 FusedToRaftd::Fenced(_) | FusedToRaftd::DirLocks { .. } => {}
                 FusedToRaftd::WroteBack { .. } | FusedToRaftd::MappingClosed { .. } => {}
                 FusedToRaftd::Invalidated { number } => self.state().invalidated = number,

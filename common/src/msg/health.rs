@@ -41,3 +41,11 @@ pub enum Hang {
     /// The kernel has followed ".." to a vnode that it had reclaimed.
     LockedVnode,
 }
+
+/// An unfinished read of a backing file by fused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskRead {
+    pub number: u64,
+    pub ino: InodeNo,
+    pub uid: u32,
+}

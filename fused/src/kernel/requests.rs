@@ -17,9 +17,8 @@
 //! a `Serial`, because OpenBSD cannot take concurrent replies.
 //!
 //! fuser answers ENOSYS to the requests that are not implemented here, and Linux then stops sending
-//! them and falls back or returns EOPNOTSUPP: POLL and COPY_FILE_RANGE.  A copy could not be one
-//! log entry anyway, because the source may have changed by the time of a replay.  ACCESS is not
-//! sent, as the kernel checks permissions.  All that OpenBSD sends is implemented.
+//! them and falls back or returns EOPNOTSUPP, as for POLL.  ACCESS is not sent, as the kernel checks
+//! permissions.  All that OpenBSD sends is implemented.
 //!
 //! fuser also answers ENOSYS to a request that it cannot parse, EINVAL to an unknown file type, lock
 //! type or whence, and ENXIO to a negative LSEEK.  It ends the session at a truncated header, and
@@ -48,11 +47,12 @@ use common::fs::{BLOCK, Fh, KillPriv, NAME_MAX, S_IFDIR, S_IFREG, SetAttr, Statf
 use common::histogram::RequestClass as Class;
 use common::lock::{LockInfo, LockKind, LockRange};
 use fuser::{
-    Errno, FallocateFlags, FileHandle, FileType, Filesystem, FopenFlags, INodeNo, IoctlFlags,
-    KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock,
-    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId,
-    SecurityContext, StatxMask, Whence, WriteFlags, XattrFlags,
+    CopyFileRangeFlags, Errno, FallocateFlags, FileHandle, FileType, Filesystem, FopenFlags,
+    INodeNo, IoctlFlags, KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags,
+    ReplyAttr, ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
+    ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx,
+    ReplyWrite, ReplyXattr, Request, RequestId, SecurityContext, StatxMask, Whence, WriteFlags,
+    XattrFlags,
 };
 use std::ffi::OsStr;
 use std::io;
@@ -429,6 +429,24 @@ impl Filesystem for Device {
         if let Some(reply) = self.unless_fenced(req, reply) {
             self.ops.fallocate(caller, at, length, mode.bits(), reply);
         }
+    }
+
+    fn copy_file_range(
+        &self,
+        req: &Request,
+        ino_in: INodeNo,
+        fh_in: FileHandle,
+        offset_in: u64,
+        ino_out: INodeNo,
+        fh_out: FileHandle,
+        offset_out: u64,
+        len: u64,
+        _flags: CopyFileRangeFlags,
+        reply: ReplyCopyFileRange,
+    ) {
+        let from = file_pos(ino_in, fh_in, offset_in);
+        let to = file_pos(ino_out, fh_out, offset_out);
+        self.start_copy(req, (from, to), len, reply);
     }
 
     fn lseek(

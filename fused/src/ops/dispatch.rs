@@ -127,6 +127,7 @@ fn dispatch_raftd(ops: &Arc<Ops>, mut imsg: Imsg<RaftdToFused>) {
         RaftdToFused::Lost { ino } => lock(&ops.state).handles.fail(ino, None, FsError::Io),
         RaftdToFused::MeasureLoad { number, query } => ops.measure_load(number, query),
         RaftdToFused::ListDirLocks { number } => ops.list_dir_locks(number),
+        RaftdToFused::Uncork => ops.control.uncork(),
         RaftdToFused::GetLatencies => {
             ops.control.send(&FusedToRaftd::Hang(ops.hang_cause()));
             ops.control
@@ -147,16 +148,7 @@ impl Ops {
             return;
         };
         match &mut request.completion {
-            Completion::Write(write) if !write.sync => {
-                let reply = write.acknowledge();
-                let len = write.len;
-                let (ino, end) = write.inode_and_end();
-                state.inodes.get_or_new(ino).grow(end);
-                drop(state);
-                if let Some(reply) = reply {
-                    reply(Ok(len));
-                }
-            }
+            Completion::Write(_) => self.on_write_accepted(state, id),
             Completion::Setattr(setattr) => {
                 // The leader has yet to assign the timestamps, so these attributes get no TTL.
                 let attr = attr.unwrap_or_else(|| unexpected_response());
@@ -218,10 +210,7 @@ impl Ops {
     pub(super) fn complete(&self, then: Completion, response: Response<'_>) {
         match then {
             Completion::Callback(then) => then(self, response),
-            Completion::Write(write) => {
-                self.finish_write(*write, response);
-                self.control.uncork();
-            }
+            Completion::Write(write) => self.finish_write(*write, response),
             Completion::Setattr(setattr) => self.finish_setattr(*setattr, response),
             Completion::Deferred(then) => then(self, Err(Errno::EIO)),
         }

@@ -52,6 +52,7 @@ impl Ops {
     /// result.  With `mappings`, the kernel is first made to write back its dirty pages, and the
     /// lost locks known so far then count as drained.
     pub(super) fn on_drain(&self, number: u64, mappings: bool) {
+        self.control.uncork();
         if !mappings {
             return self
                 .after_changes(move |ops| ops.control.send(&FusedToRaftd::Drained { number }));

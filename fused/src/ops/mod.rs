@@ -321,7 +321,7 @@ impl Ops {
 
 /// The most readaheads and writebacks that Linux sends at once.
 pub const MAX_BACKGROUND: u16 = 512;
-/// How often fused returns unused buffers and free heap memory to the system.
+/// How often fused gives up what it no longer uses: idle locks, buffers and free heap memory.
 const TRIM_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Starts the threads of this module, except those that `connect` starts.
@@ -332,9 +332,11 @@ pub fn start(ops: &Arc<Ops>) {
     let timer = ops.clone();
     spawn("timer", move || timer.run_timer());
     interrupt::start(ops);
-    spawn("trim", || {
+    let ops = ops.clone();
+    spawn("trim", move || {
         loop {
             std::thread::sleep(TRIM_INTERVAL);
+            ops.expire_idle_programs();
             free_spare_buffers();
             common::sys::memory::trim_heap();
         }

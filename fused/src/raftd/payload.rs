@@ -15,10 +15,9 @@
 //! The copy of a request's data, which the send queue and the ledger share until raftd responds.
 
 use crate::util::lock;
+use common::msg::SMALL_WRITE_MAX;
 use std::sync::{Arc, Mutex};
 
-/// Payloads up to this size may use the control channel.  Larger ones use the pool.
-pub const SMALL_PAYLOAD_MAX: usize = 16384;
 /// The number of buffers that stay in the pool when none is in use.
 const IDLE_MAX: usize = 4;
 
@@ -38,23 +37,46 @@ pub fn free_spare_buffers() {
     let _spare = std::mem::take(&mut lock(&POOL).spare);
 }
 
-struct Buffer(Vec<u8>);
+pub(super) struct Buffer(Vec<u8>);
+
+impl Buffer {
+    pub fn new(data: &[u8]) -> Buffer {
+        let mut buffer = Buffer(Vec::new());
+        buffer.extend(data);
+        buffer
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Appends a copy of `data`.  A buffer that becomes large moves to one from the pool.
+    pub fn extend(&mut self, data: &[u8]) {
+        if self.len() <= SMALL_WRITE_MAX && self.len() + data.len() > SMALL_WRITE_MAX {
+            let mut pool = lock(&POOL);
+            pool.used += 1;
+            let mut large = pool.spare.pop().unwrap_or_default();
+            drop(pool);
+            large.clear();
+            large.extend_from_slice(&self.0);
+            self.0 = large;
+        }
+        self.0.extend_from_slice(data);
+    }
+}
 
 #[derive(Clone)]
 pub(super) struct Payload(Option<Arc<Buffer>>);
 
 impl Payload {
-    /// Copies `data`, into a buffer from the pool if it is large.
     pub(super) fn new(data: &[u8]) -> Payload {
-        let mut bytes = Vec::new();
-        if data.len() > SMALL_PAYLOAD_MAX {
-            let mut pool = lock(&POOL);
-            pool.used += 1;
-            bytes = pool.spare.pop().unwrap_or_default();
-        }
-        bytes.clear();
-        bytes.extend_from_slice(data);
-        Payload((!data.is_empty()).then(|| Arc::new(Buffer(bytes))))
+        Buffer::new(data).into()
+    }
+}
+
+impl From<Buffer> for Payload {
+    fn from(buffer: Buffer) -> Payload {
+        Payload((buffer.len() > 0).then(|| Arc::new(buffer)))
     }
 }
 
@@ -67,7 +89,7 @@ impl AsRef<[u8]> for Payload {
 impl Drop for Buffer {
     /// Returns a large buffer to the pool, which shrinks to `IDLE_MAX` once no buffer is in use.
     fn drop(&mut self) {
-        if self.0.len() > SMALL_PAYLOAD_MAX {
+        if self.0.len() > SMALL_WRITE_MAX {
             let mut pool = lock(&POOL);
             pool.used -= 1;
             pool.spare.push(std::mem::take(&mut self.0));

@@ -345,10 +345,20 @@ impl<W> Inode<W> {
 
     /// Records the pending mutation `id` of the bytes in `range`, and drops fused's cached copies.
     pub fn begin_mutation(&mut self, id: ReqId, range: Range<u64>, outdated: Outdated) {
+        self.note_mutation(outdated);
+        self.activate().pending.begin(id, range);
+    }
+
+    /// Records that the pending write `id` now reaches up to offset `end`.
+    pub fn extend_write(&mut self, id: ReqId, end: u64) {
+        self.note_mutation(Outdated::AttrsAndData);
+        self.activate().pending.extend(id, end);
+    }
+
+    fn note_mutation(&mut self, outdated: Outdated) {
         self.clear_cache(outdated);
         self.forget_fallback();
         self.kernel_cache.note_local_change(Instant::now());
-        self.activate().pending.begin(id, range);
     }
 
     /// The cached attributes, if they are valid and no mutation is pending.

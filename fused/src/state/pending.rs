@@ -57,6 +57,13 @@ impl<W> Pending<W> {
         self.mutations.push(Mutation { id, range });
     }
 
+    /// Makes mutation `id` cover the bytes up to `end` too.
+    pub fn extend(&mut self, id: ReqId, end: u64) {
+        if let Some(mutation) = self.mutations.iter_mut().rfind(|m| m.id == id) {
+            mutation.range.end = mutation.range.end.max(end);
+        }
+    }
+
     /// Removes mutation `id`.  Returns the callbacks that have nothing left to wait for.
     pub fn end(&mut self, id: ReqId) -> Vec<W> {
         self.mutations.retain(|m| m.id != id);

@@ -63,6 +63,7 @@ impl Client {
     /// Called when one of the client's reading threads ends or fails to start; detaches the client.
     fn end_reader(self: &Arc<Self>) {
         self.readers.fetch_sub(1, Ordering::SeqCst);
+        self.mounts.end_corked(self.id);
         self.mounts.detach(self);
     }
 
@@ -127,7 +128,15 @@ impl Client {
             self.receive(request, sent);
         };
         match imsg.msg {
-            FusedToRaftd::Req { id, cred, op } => receive(id, cred, op, None),
+            FusedToRaftd::Req { id, cred, op } => {
+                let is_write = matches!(op, FsOp::Write { .. });
+                self.follow_corked();
+                receive(id, cred, op, None);
+                if is_write && channel == ChannelKind::Control {
+                    self.mounts.end_corked(self.id);
+                }
+            }
+            FusedToRaftd::Corked { confirm } => self.on_corked(confirm),
             FusedToRaftd::Retry { id, cred, op, sent } => receive(id, cred, op, Some(sent)),
             FusedToRaftd::Claims(claims) => self.claim(claims),
             FusedToRaftd::Resume => self.end_claims(),

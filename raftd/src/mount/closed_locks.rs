@@ -40,6 +40,15 @@ const HOLDER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Most requests to peers at once.  A peer defers a limited number of replies, of all kinds.
 const PEER_QUERIES_MAX: usize = 32;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Conflict {
+    None,
+    /// A holder has finished its closes, and still has its lock.
+    Confirmed,
+    /// The log has a conflicting lock, but its holder has not answered in time.
+    Unconfirmed,
+}
+
 pub struct UnlockQueries {
     last: AtomicU64,
     /// The `AwaitUnlocks` messages that no fused has answered yet.
@@ -87,22 +96,42 @@ impl Mounts {
     }
 
     /// Whether a lock conflicts with the request of client `locker`, once its holder has finished
-    /// the closes in progress.  This may commit a log entry: a holder whose lease has run out loses
-    /// the lock.
+    /// the closes in progress.  If the holder does not answer, its locks count as held.
     pub(super) async fn is_locked(&self, locker: u64, ino: InodeNo, request: &LockRequest) -> bool {
+        self.find_conflict(locker, ino, request).await != Conflict::None
+    }
+
+    /// Asks the holders of the locks that conflict with the request of client `locker` to finish
+    /// their closes.  This may commit a log entry: a holder whose lease has run out loses the lock.
+    pub(super) async fn find_conflict(
+        &self,
+        locker: u64,
+        ino: InodeNo,
+        request: &LockRequest,
+    ) -> Conflict {
         self.locks.contest(ino, *request, HOLDER_TIMEOUT).await;
         let holders = self.locks.holders(locker, ino, request);
         if holders.is_empty() {
-            return false;
+            return Conflict::None;
         }
         let deadline = Instant::now() + HOLDER_TIMEOUT;
-        let asked = holders
-            .into_iter()
-            .map(|node| self.ask_holder(node, ino, deadline));
-        let index = join_all(asked).await.into_iter().flatten().max();
+        let ask = |node: &NodeId| self.ask_holder(*node, ino, deadline);
+        let answers = join_all(holders.iter().map(ask)).await;
+        let index = answers.iter().flatten().copied().max();
         let deadline = Instant::now() + HOLDER_TIMEOUT;
         let applied = self.read_barrier.wait_applied(index.unwrap_or(0), deadline);
-        applied.await.is_err() || !self.locks.holders(locker, ino, request).is_empty()
+        if applied.await.is_err() {
+            return Conflict::Unconfirmed;
+        }
+        let left = self.locks.holders(locker, ino, request);
+        let is_silent = |node: &NodeId| holders.iter().zip(&answers).any(|it| it == (node, &None));
+        if left.is_empty() {
+            Conflict::None
+        } else if left.iter().all(is_silent) {
+            Conflict::Unconfirmed
+        } else {
+            Conflict::Confirmed
+        }
     }
 
     /// Asks `node` to release the locks on `ino` whose files have been closed, and returns a log
@@ -110,7 +139,7 @@ impl Mounts {
     async fn ask_holder(&self, node: NodeId, ino: InodeNo, deadline: Instant) -> Option<u64> {
         let peers = self.read_barrier.peers();
         if node == peers.me.node {
-            return Some(self.await_unlocks(ino).await);
+            return self.await_unlocks(ino).await;
         }
         if !peers.view(node)?.up {
             return None;
@@ -125,29 +154,31 @@ impl Mounts {
     }
 
     /// Waits until this node's mounts have released their closed locks on `ino`, and returns a log
-    /// index that covers those unlocks.
-    pub async fn await_unlocks(&self, ino: InodeNo) -> u64 {
+    /// index that covers those unlocks.  None if one of them does not answer in time.
+    pub async fn await_unlocks(&self, ino: InodeNo) -> Option<u64> {
+        self.await_resumption().await;
         let deadline = Instant::now() + HOLDER_TIMEOUT;
         let clients = self.kernel_clients();
-        join_all(clients.iter().map(|c| self.ask_mount(c, ino, deadline))).await;
+        let answered = join_all(clients.iter().map(|c| self.ask_mount(c, ino, deadline))).await;
         // `applied` may be published only after the replies to those unlocks.
-        self.store.committed().max(*self.applied.borrow())
+        let index = self.store.committed().max(*self.applied.borrow());
+        (!answered.contains(&false)).then_some(index)
     }
 
     /// Asks one fused to release the locks on `ino` whose files have been closed, and waits for its
-    /// answer until `deadline`.
-    async fn ask_mount(&self, client: &Client, ino: InodeNo, deadline: Instant) {
+    /// answer until `deadline`.  Returns false if that passes.
+    async fn ask_mount(&self, client: &Client, ino: InodeNo, deadline: Instant) -> bool {
         let Some(ino) = client.to_local_ino(ino) else {
-            return;
+            return true;
         };
         let queries = &self.unlock_queries;
         let (tx, answered) = oneshot::channel();
         let number = queries.last.fetch_add(1, Ordering::Relaxed);
         queries.waiting.lock().insert(number, tx);
         client.push(&RaftdToFused::AwaitUnlocks { ino, number });
-        if timeout_at(deadline, answered).await.is_err() {
-            queries.waiting.lock().remove(&number);
-        }
+        let is_answered = timeout_at(deadline, answered).await.is_ok();
+        queries.waiting.lock().remove(&number);
+        is_answered
     }
 
     /// Handles fused's answer to `AwaitUnlocks`.

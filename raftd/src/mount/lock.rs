@@ -17,6 +17,8 @@
 //! Waiting for a lock is the only request without a deadline.  It ends with the grant, a signal,
 //! dfsctl(8), the end of the mount or the lapse of the session's lease.
 
+use super::backpressure::halfway_to;
+use super::closed_locks::Conflict;
 use super::{Client, FsResult, Mounts};
 use crate::env::clock::{Instant, sleep};
 use crate::fs::lock::OPEN_LOCKS_SINCE;
@@ -33,6 +35,8 @@ use tokio::sync::MutexGuard;
 /// How long a lock waits for a mount that reconnects, and how often it checks.
 const RESUME_LIMIT: Duration = Duration::from_secs(5);
 const RESUME_POLL: Duration = Duration::from_millis(20);
+/// How often a writer asks a silent node whether it still runs a program.
+const HOLDER_POLL: Duration = Duration::from_millis(100);
 
 /// The callback that tells a client that a lock owner has lost its locks on an inode.  A mount
 /// without a connection learns of it from its claims.
@@ -57,7 +61,7 @@ impl Mounts {
     }
 
     /// Waits a limited time until every mount has connected and repeated its requests.
-    async fn await_resumption(&self) {
+    pub(super) async fn await_resumption(&self) {
         let since = Instant::now();
         while !self.knows_open_files() && since.elapsed() < RESUME_LIMIT {
             sleep(RESUME_POLL).await;
@@ -193,6 +197,7 @@ impl Client {
             if is_repeated {
                 self.mounts.await_resumption().await;
             }
+            self.mounts.await_overdue_writes().await;
             let clients = self.mounts.latest_clients();
             join_all(clients.iter().map(|client| client.backlog_proposed())).await;
             self.await_abandoned(&clients).await;
@@ -232,18 +237,23 @@ impl Client {
         }
     }
 
-    /// Fails with `Busy` if another mount executes `ino`.  The kernel checks that for this one.
-    pub(super) async fn check_not_running(&self, ino: InodeNo) -> FsResult<()> {
+    /// Fails with `Busy` if another mount executes `ino`.  The kernel checks that for this one.  A
+    /// mount keeps its lock for a while after the program has ended, so a holder that does not
+    /// answer is asked again, until it loses the lock or the `deadline` is near.
+    pub(super) async fn check_not_running(&self, ino: InodeNo, deadline: Instant) -> FsResult<()> {
         let request = LockRequest {
             owner: 0,
             pid: 0,
             range: LockRange::EXEC,
             kind: LockKind::Exclusive,
         };
-        if self.mounts.is_locked(self.locker, ino, &request).await {
-            Err(FsError::Busy)
-        } else {
-            Ok(())
+        let until = halfway_to(deadline);
+        loop {
+            match self.mounts.find_conflict(self.locker, ino, &request).await {
+                Conflict::None => return Ok(()),
+                Conflict::Unconfirmed if Instant::now() < until => sleep(HOLDER_POLL).await,
+                Conflict::Unconfirmed | Conflict::Confirmed => return Err(FsError::Busy),
+            }
         }
     }
 

@@ -40,6 +40,7 @@
 //! | `open`, `orphan` | open files; the release of unlinked ones |
 //! | `absence` | unlinked files while this node is stopped or stalled |
 //! | `write`, `multi_entry` | mutations; those that take several log entries |
+//! | `cork` | the write that a fused holds back, and that other clients must not overtake |
 //! | `backlog` | mutations that wait for the pacing or for a permit |
 //! | `writeback` | the remote changes that the writeback of a mapping must not undo |
 //! | `mapping_conflicts` | files that two mounts change through mappings, without write locks |
@@ -69,6 +70,7 @@ mod channel;
 mod client;
 mod closed_locks;
 mod copy;
+mod cork;
 mod dfsctl;
 mod dir_attrs;
 mod dir_locks;
@@ -202,6 +204,7 @@ pub struct Mounts {
     /// The bytes of the writes in the backlogs of all mounts.
     backlog_bytes: AtomicUsize,
     unlock_queries: UnlockQueries,
+    corks: cork::Corks,
     /// Counts the requests of all dfsctl clients.
     meter: Meter,
     next_query: AtomicU64,
@@ -339,6 +342,7 @@ impl Mounts {
             has_snapshots: AtomicBool::new(false),
             backlog_bytes: AtomicUsize::new(0),
             unlock_queries: UnlockQueries::new(first),
+            corks: cork::Corks::default(),
             meter: Meter::new(),
             next_query: AtomicU64::new(first),
         })

@@ -155,7 +155,7 @@ impl Client {
             }
             self.wait_present(ino, write, until).await?;
             if write {
-                self.check_not_running(ino).await?;
+                self.check_not_running(ino, until).await?;
             }
             self.wait_pending(id, ino, until).await?;
             self.check_age().map(|()| ino)

@@ -30,7 +30,7 @@ use common::ctl::Wait;
 use common::early_reply::{Returns, WriteFacts};
 use common::edit::{Edit, Part};
 use common::fs::{Cred, FsError, InodeNo};
-use common::msg::{ChannelKind, FsOp, FsRep, RaftdToFused};
+use common::msg::{ChannelKind, FsOp, FsRep, RaftdToFused, SMALL_WRITE_MAX};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -142,6 +142,7 @@ impl Client {
             append: matches!(op, Op::Write { at, .. } if at.is_end()),
             async_append: self.conf.async_append,
             on_bulk: channel == ChannelKind::Bulk,
+            is_large: len > SMALL_WRITE_MAX,
             overwrites,
             ..WriteFacts::default()
         };

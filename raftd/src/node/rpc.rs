@@ -234,12 +234,15 @@ async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<Peer
         PeerMsg::Fetch(fetch) => source::serve_blocks(store, fetch)
             .await
             .map(PeerMsg::FetchRep),
-        PeerMsg::Recall { holder, release } if !release => {
-            let flushed = delegations.serve_recall(holder, RecallKind::Flush).await;
-            flushed.map(PeerMsg::RecallRep)
-        }
-        PeerMsg::Recall { holder, .. } => {
-            let flushed = delegations.serve_recall(holder, RecallKind::Return).await;
+        PeerMsg::Recall { holder, release } => {
+            let kind = if release {
+                RecallKind::Return
+            } else {
+                RecallKind::Flush
+            };
+            node.mounts.collect_corked().await;
+            node.mounts.await_overdue_writes().await;
+            let flushed = delegations.serve_recall(holder, kind).await;
             flushed.map(PeerMsg::RecallRep)
         }
         PeerMsg::RequestTransfer(to) => {
@@ -264,7 +267,7 @@ async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<Peer
         PeerMsg::MeasureLoad { query, is_for_root } if query.is_valid() => {
             Some(PeerMsg::Load(node.own_load(query, is_for_root).await))
         }
-        PeerMsg::AwaitUnlocks(ino) => Some(PeerMsg::Unlocked(node.mounts.await_unlocks(ino).await)),
+        PeerMsg::AwaitUnlocks(ino) => node.mounts.await_unlocks(ino).await.map(PeerMsg::Unlocked),
         PeerMsg::GiveUpOrphans { index, orphans } => {
             let given_up = block_in_place(|| node.mounts.give_up_orphans(index, orphans));
             Some(PeerMsg::OrphansGivenUp(given_up))

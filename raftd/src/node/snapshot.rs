@@ -41,6 +41,7 @@ impl Node {
     /// delegations, so the snapshot includes every change that was acknowledged.
     pub(super) async fn take_snapshot(&self, name: String) -> Result<(), String> {
         self.prepare_snapshot_command().await?;
+        self.mounts.collect_corked().await;
         let kind = SnapshotKind::Named;
         let pin = None;
         let op = Op::TakeSnapshot { name, kind, pin };

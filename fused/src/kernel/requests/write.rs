@@ -12,18 +12,19 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Decodes a WRITE request: the writing process, and whether the data come from the page cache.
+//! Decodes the requests that write data: the writing process, and whether the data come from the
+//! page cache.
 
 use super::Device;
 use crate::kernel::convert::{call, errno, sent_cred};
 use crate::kernel::handover::is_resent;
 use crate::kernel::serial::Serial;
 use crate::ops::abandon::Changed;
-use crate::ops::data::WriteIn;
+use crate::ops::data::{CopyIn, WriteIn};
 use crate::ops::interrupt::CallKind;
 use crate::ops::{Caller, FilePos, Reply};
 use common::histogram::RequestClass as Class;
-use fuser::{OpenFlags, ReplyWrite, Request, WriteFlags};
+use fuser::{OpenFlags, ReplyCopyFileRange, ReplyWrite, Request, WriteFlags};
 
 impl Device {
     /// Decodes a WRITE and passes it to `Ops`.  In the body, `mapped` means writeback from the page
@@ -99,5 +100,31 @@ impl Device {
             .ops
             .interruptible_as(call(req), kind, Changed::inode(at.ino), reply);
         self.ops.write(cred, write, reply);
+    }
+
+    /// Passes a COPY_FILE_RANGE to `Ops`.  It counts as a write to its target.
+    pub(super) fn start_copy(
+        &self,
+        req: &Request,
+        (from, to): (FilePos, FilePos),
+        len: u64,
+        reply: ReplyCopyFileRange,
+    ) {
+        let tag = self.handle_tag(req, to.ino, Some(to.fh), Class::Write);
+        self.ops.end_size_check(req.pid(), to.ino);
+        let reply = Serial::new(tag, reply);
+        let reply: Reply<u64> = Box::new(move |result| match result {
+            Ok(len) => reply.send_counted(len, |reply| reply.copied(len)),
+            Err(e) => reply.send(|reply| reply.error(errno(e))),
+        });
+        let copy = CopyIn {
+            id: call(req).id,
+            caller: self.verified_caller(req),
+            from,
+            to,
+            len,
+        };
+        let reply = self.interruptible_mutation(req, Changed::inode(to.ino), reply);
+        self.ops.copy_range(copy, reply);
     }
 }

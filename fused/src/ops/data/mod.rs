@@ -14,12 +14,15 @@
 
 //! File data: opening, reading and writing.  An open sees all that is committed (open.rs, size.rs).
 //! A read sees remote writes in order (read_order.rs), and the earlier writes of this mount (read.rs,
-//! write.rs).  A write is stored, or sync.rs reports its loss.  writeback.rs has the writes of
-//! mappings.
+//! write.rs).  A write is stored, or sync.rs reports its loss.  joining.rs makes one request
+//! of consecutive writes, writeback.rs has those of mappings, and copy.rs those of a copy.
 
 mod appends;
+mod copy;
+mod joining;
 mod open;
 mod open_cache;
+mod pending_write;
 mod read;
 mod read_lease;
 mod read_order;
@@ -31,11 +34,14 @@ mod write;
 mod writeback;
 
 use self::appends::Appends;
+pub use self::copy::CopyIn;
+use self::joining::Joining;
 pub use self::open::OpenOut;
 use self::open_cache::OpenCache;
+pub use self::pending_write::PendingWrite;
 pub use self::read::BackingRead;
 pub use self::read_queue::ReadQueue;
-pub use self::write::{PendingWrite, WriteIn};
+pub use self::write::WriteIn;
 use super::Ops;
 use crate::state::kernel_cache::ThreadTable;
 use crate::state::saved::Fact;
@@ -60,10 +66,9 @@ pub(super) struct Data {
     low_space: bool,
     /// A snapshot exists, so an overwrite waits for raftd too: it may need space for a copy.
     has_snapshots: bool,
-    /// The total `control_cost` of the pending writes on the control channel.
+    /// The total `cost` of the pending writes.
     control_bytes: u64,
-    /// The last append that was corked (write.rs).  It may have been sent since.
-    last_corked: Option<ReqId>,
+    joining: Joining,
     /// The number of unanswered writebacks, and the key of the last one in `Mappable::writebacks`.
     writebacks: usize,
     last_writeback: ReqId,

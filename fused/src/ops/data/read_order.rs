@@ -48,6 +48,11 @@ impl Ops {
         of: (FilePos, u32),
         to: DataReply,
     ) {
+        self.read_unbuffered(cred, of, self.interruptible_data(call, CallKind::Read, to));
+    }
+
+    /// Reads data that does not go into the page cache.
+    pub(super) fn read_unbuffered(self: &Arc<Self>, cred: Cred, of: (FilePos, u32), to: DataReply) {
         let (at, size) = of;
         let read = Read {
             cred,
@@ -55,7 +60,7 @@ impl Ops {
             size,
             buffered: false,
         };
-        self.read_to_end(read, self.interruptible_data(call, CallKind::Read, to));
+        self.read_to_end(read, to);
     }
 
     /// Handles any other READ.  On Linux it fills the page cache.

@@ -301,9 +301,8 @@ impl Ops {
     /// gets its size in another way: a larger one is pushed, and for a smaller one the lookup process
     /// calls stat(2).  Neither takes the inode's lock, which lseek(2) holds.
     ///
-    /// The wait ends with `ticket`, and `then` gets no error.  But if the kernel's size
-    /// `is_needed`, it lasts until the mount's timeout and then fails, because an old size is a
-    /// wrong result.
+    /// The wait ends with `ticket`, and `then` gets no error.  But if the kernel's size `is_needed`,
+    /// the wait for the pages and the push lasts until the mount's timeout, and then fails.
     pub(in crate::ops) fn prepare_size(
         &self,
         ino: InodeNo,

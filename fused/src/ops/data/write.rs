@@ -24,26 +24,24 @@
 //! A small write does not wait for `Accepted`.  It uses the control channel, like every request
 //! that could depend on it, and raftd keeps the order within a channel.  For that reason a large
 //! write also uses the control channel while its inode has pending writes there.
-//!
-//! With `async append`, small appends are joined, since each would cost every node a write.
-//! An append is corked, that is held back, while an earlier write to its file is pending.  Further
-//! appends through the same handle extend it.  It is sent when a write completes, or before any
-//! other message on the control channel, so nothing that depends on it can overtake it.
+//! So do the writes that are held back to be joined (joining.rs).
 
 use super::appends::Placement;
+use super::joining::Plan;
+use super::pending_write::{Confirmation, PendingWrite};
 use crate::ops::errno::errno;
 use crate::ops::locks::Step;
 use crate::ops::request::unexpected_response;
 use crate::ops::{Completion, FilePos, Locked, Ops, Reply, Response, State, Wake};
-use crate::raftd::{RaftdChannel, SMALL_PAYLOAD_MAX};
+use crate::raftd::RaftdChannel;
 use crate::state::Outdated;
-use crate::state::handle::{Rollback, Unapplied};
+use crate::state::handle::Rollback;
 use crate::util::lock;
 use common::early_reply::{Returns, WriteFacts};
 use common::fs::{Cred, FILE_MAX, Fh, FsError, IO_MAX, InodeNo, KillPriv};
 use common::log_warnx;
 use common::mask::ByteMask;
-use common::msg::{FsOp, FsRep, FusedToRaftd, Kernel};
+use common::msg::{FsOp, FsRep, FusedToRaftd, Kernel, SMALL_WRITE_MAX};
 use common::sys::file::O_DIRECT;
 use nix::errno::Errno;
 use std::ops::Range;
@@ -68,45 +66,6 @@ pub struct WriteIn<'a> {
     pub kill_priv: KillPriv,
     /// It may not be an append at all, so it fails unless it lands at its offset.
     pub is_ambiguous: bool,
-}
-
-/// A WRITE in flight.  `reply` is None once the kernel has been answered.
-pub struct PendingWrite {
-    ino: InodeNo,
-    /// None for a writeback.
-    fh: Option<Fh>,
-    offset: u64,
-    pub(in crate::ops) len: u32,
-    append: bool,
-    is_ambiguous: bool,
-    direct: bool,
-    /// It is `direct`, or has O_DIRECT.
-    bypasses_pages: bool,
-    is_masked: bool,
-    pub(in crate::ops) sync: bool,
-    /// It was sent on the control channel.
-    on_control: bool,
-    reply: Option<Reply<u32>>,
-    unapplied: Option<Unapplied>,
-}
-
-impl PendingWrite {
-    /// Takes the reply, to send it before the write is applied.
-    pub(in crate::ops) fn acknowledge(&mut self) -> Option<Reply<u32>> {
-        self.unapplied
-            .get_or_insert_with(|| Unapplied::new(self.ino, self.fh));
-        self.reply.take()
-    }
-
-    /// The inode, and the end of the written range as the kernel sees it.
-    pub(in crate::ops) fn inode_and_end(&self) -> (InodeNo, u64) {
-        (self.ino, self.offset.saturating_add(u64::from(self.len)))
-    }
-}
-
-/// What a write counts toward `UNAPPLIED_MAX`: its length, and raftd's overhead for each write.
-fn control_cost(len: u32) -> u64 {
-    u64::from(len) + 1024
 }
 
 /// Copies `write`, and returns the callback that starts it over after a wait, or fails it with
@@ -149,6 +108,18 @@ impl State {
         match handle.filter(|handle| handle.ino == write.at.ino) {
             Some(handle) => requested || handle.sync,
             None => requested || !self.handles.has_writer(write.at.ino),
+        }
+    }
+
+    /// Records the pages that `write` leaves in the kernel, and its size if it `is_acknowledged`.
+    fn note_write_sent(&mut self, write: &PendingWrite, is_acknowledged: bool) {
+        let (ino, end) = write.inode_and_end();
+        let inode = self.inodes.get_or_new(ino);
+        if !write.direct {
+            inode.kernel_cache.add_pages(end);
+        }
+        if is_acknowledged {
+            inode.grow(end);
         }
     }
 
@@ -323,9 +294,10 @@ impl Ops {
         reply(Err(errno(e)));
     }
 
-    /// Sends a write to raftd, and records it as pending.  It uses the control channel if the inode
-    /// has writes pending there, or if it is small and would not overtake a timed-out write on
-    /// the bulk channel.  `WriteFacts::returns` decides whether it is acknowledged at once.
+    /// Sends a write to raftd or corks it, and records it as pending.  It uses the control channel
+    /// if it is corked, if the inode has writes pending there, or if it is small and would not
+    /// overtake a timed-out write on the bulk channel.  `WriteFacts::returns` decides whether it is
+    /// acknowledged at once.
     fn send_write(
         &self,
         mut state: Locked,
@@ -344,29 +316,6 @@ impl Ops {
         let direct = !write.mapped && state.handles.get(fh).is_some_and(|h| h.direct);
         let bypasses_pages = direct || !write.mapped && write.flags & O_DIRECT != 0;
         let has_late_write = state.inflight.has_late(ino);
-        let active = state.inodes.activate(ino);
-        let follows_control_write = active.control_writes > 0;
-        let is_small = write.data.len() <= SMALL_PAYLOAD_MAX;
-        let on_control = follows_control_write || (is_small && !has_late_write);
-        let facts = WriteFacts {
-            sync,
-            append,
-            async_append: self.mount.async_append,
-            on_bulk: !on_control,
-            overwrites: state.data.has_snapshots && !append && offset < state.kernel_size(ino),
-            any_space_low: state.data.low_space,
-            control_full: state.data.control_bytes > UNAPPLIED_MAX,
-            ..WriteFacts::default()
-        };
-        let ack_early = facts.returns() == Returns::AtOnce;
-        // A small append is held back (corked) behind a pending write, so that more can join it.
-        let may_cork = append && ack_early && follows_control_write && is_small && !has_late_write;
-        if may_cork && self.extend_corked(&mut state, fh, &op, write.data) {
-            drop(state);
-            return reply(Ok(len));
-        }
-        state.inodes.activate(ino).control_writes += u32::from(on_control);
-        state.data.control_bytes += if on_control { control_cost(len) } else { 0 };
         let mut pending = PendingWrite {
             ino,
             fh: (!write.mapped).then_some(fh),
@@ -378,12 +327,56 @@ impl Ops {
             bypasses_pages,
             is_masked: write.mask.is_some(),
             sync,
-            on_control,
-            reply: Some(reply),
+            on_control: true,
+            cost: 0,
+            confirmation: Confirmation::NotAsked,
+            reply: None,
             unapplied: None,
         };
-        let early_reply = ack_early.then(|| pending.acknowledge()).flatten();
+        let mut facts = WriteFacts {
+            sync,
+            append,
+            async_append: self.mount.async_append,
+            overwrites: state.data.has_snapshots && !append && offset < state.kernel_size(ino),
+            any_space_low: state.data.low_space,
+            control_full: state.data.control_bytes > UNAPPLIED_MAX,
+            ..WriteFacts::default()
+        };
+        // A mapping must know the exact bytes of each write that bypasses its pages.
+        let is_tracked = bypasses_pages && state.inodes.mappable(ino).is_some();
+        let may_join = !write.mapped && !has_late_write && (append || !is_tracked);
+        let plan = match facts.returns() {
+            Returns::AtOnce if may_join => self.plan_joining(&state, &pending),
+            _ => Plan::Send,
+        };
         let (_, end) = pending.inode_and_end();
+        let is_corked = plan != Plan::Send;
+        if is_corked
+            && let Some(joined) = self.extend_corked(&mut state, &pending, (cred, &op), write.data)
+        {
+            state.note_write_sent(&pending, true);
+            drop(state);
+            if joined + len as usize > IO_MAX {
+                self.control.uncork();
+            }
+            return reply(Ok(len));
+        }
+        let active = state.inodes.activate(ino);
+        let is_small = write.data.len() <= SMALL_WRITE_MAX;
+        let on_control = is_corked || active.control_writes > 0 || (is_small && !has_late_write);
+        active.control_writes += u32::from(on_control);
+        facts.on_bulk = !on_control;
+        pending.on_control = on_control;
+        pending.count_on_control(&mut state.data.control_bytes, on_control);
+        pending.reply = Some(reply);
+        if is_corked && !is_small {
+            pending.confirmation = Confirmation::Awaited;
+        }
+        let ack_early = facts.returns() == Returns::AtOnce
+            && pending.confirmation != Confirmation::Awaited
+            && plan != Plan::CorkBehind;
+        let early_reply = ack_early.then(|| pending.acknowledge()).flatten();
+        state.note_write_sent(&pending, ack_early);
         let then = Completion::Write(Box::new(pending));
         let id = self.register(&mut state, deadline, &op, then);
         let range = if append {
@@ -397,26 +390,22 @@ impl Ops {
             file.pages.begin_direct_write(id, bytes);
         }
         inode.begin_mutation(id, range, Outdated::AttrsAndData);
-        if !direct {
-            inode.kernel_cache.add_pages(end);
-        }
-        if ack_early {
-            inode.grow(end);
-        }
-        let request = FusedToRaftd::Req { id, cred, op };
-        // Under the lock, so that the earlier write cannot complete first, and miss this one.
-        let is_corked = may_cork && self.control.cork(&request, write.data);
         if is_corked {
-            state.data.last_corked = Some(id);
-        }
-        drop(state);
-        let channel = if on_control {
-            &self.control
+            let end = FilePos {
+                offset: end,
+                ..write.at
+            };
+            self.cork(&mut state, (id, plan), end, (cred, op), write.data);
+            drop(state);
+            self.control.send_due();
         } else {
-            &self.bulk
-        };
-        if !is_corked {
-            channel.send_with(&request, write.data);
+            drop(state);
+            let channel = if on_control {
+                &self.control
+            } else {
+                &self.bulk
+            };
+            channel.send_with(&FusedToRaftd::Req { id, cred, op }, write.data);
         }
         if let Some(reply) = early_reply {
             reply(Ok(len));
@@ -464,7 +453,7 @@ impl Ops {
 
     /// Blocks while too much data is queued for raftd, and returns false at `deadline`.  The last
     /// free device reader never blocks, so that other requests are still served.
-    fn throttle_write(&self, deadline: Instant) -> bool {
+    pub(super) fn throttle_write(&self, deadline: Instant) -> bool {
         if self.bulk.has_capacity() {
             return true;
         }
@@ -474,10 +463,18 @@ impl Ops {
         has_capacity
     }
 
-    /// Handles raftd's final response to a WRITE, or its timeout: updates the caches, wakes the
-    /// requests that waited, and replies unless the kernel was answered early.  Invalidates pages
-    /// that a direct write bypassed, or if an append landed at another offset than the kernel's.
+    /// Handles raftd's final response to a WRITE, or its timeout.  A write that has waited for it
+    /// returns last, so that the next one finds its error.
     pub(in crate::ops) fn finish_write(&self, write: PendingWrite, response: Response<'_>) {
+        let id = response.ticket.id;
+        self.settle_write(write, response);
+        self.follow_write(id);
+    }
+
+    /// Updates the caches for a finished write, wakes the requests that waited for it, and replies
+    /// unless the kernel was answered early.  Invalidates pages that a direct write bypassed, or if
+    /// an append landed at another offset than the kernel's.
+    fn settle_write(&self, write: PendingWrite, response: Response<'_>) {
         debug_assert!(!write.sync || write.reply.is_some(), "acked early");
         let (ino, end) = write.inode_and_end();
         let mut state = lock(&self.state);
@@ -486,9 +483,7 @@ impl Ops {
             active.control_writes -= u32::from(write.on_control);
             ready = active.pending.end(response.ticket.id);
         }
-        if write.on_control {
-            state.data.control_bytes -= control_cost(write.len);
-        }
+        state.data.control_bytes -= write.cost;
         if let Some(file) = state.inodes.mappable(ino).filter(|_| write.bypasses_pages) {
             let landed = match &response.result {
                 Ok(FsRep::Written { offset, attr }) => {
@@ -599,28 +594,5 @@ impl Ops {
             Err(wake) => wake(self),
             Ok(()) => self.request(Cred::default(), FsOp::WaitPending { ino }, |_, _| ()),
         }
-    }
-
-    /// Merges the append `op`, made through `fh`, into the append that is being held back (corked).
-    /// Returns false if there is none, or `op` does not continue it or does not fit.
-    fn extend_corked(&self, state: &mut State, fh: Fh, op: &FsOp, data: &[u8]) -> bool {
-        let Some(id) = state.data.last_corked else {
-            return false;
-        };
-        let completion = state
-            .inflight
-            .get(id)
-            .map(|request| &mut request.completion);
-        let Some(Completion::Write(write)) = completion else {
-            return false;
-        };
-        if write.fh != Some(fh) || !self.control.extend_corked(id, op, data) {
-            return false;
-        }
-        write.len += data.len() as u32;
-        let (ino, end) = write.inode_and_end();
-        state.data.control_bytes += data.len() as u64;
-        state.inodes.get_or_new(ino).grow(end);
-        true
     }
 }

@@ -73,8 +73,10 @@ impl State {
     fn lose_locks(&mut self, ino: InodeNo, owner: u64) {
         if self.kernel == Kernel::OpenBsd {
             self.lose_open_lock(ino);
-        } else if owner != EXEC_OWNER {
+        } else if owner == EXEC_OWNER {
             // A running program loses only its protection.
+            self.locks.idle_programs.remove(&ino);
+        } else {
             self.locks.unwritten.remove(ino, 0..u64::MAX);
             self.extend_guard(ino);
             self.fence_holders(ino, owner);

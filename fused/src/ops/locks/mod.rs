@@ -58,7 +58,7 @@ use common::lock::{LockKind, LockRange};
 use common::msg::Claim;
 use common::sys::holder::Holder;
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 #[derive(Default)]
 pub(super) struct Locks {
@@ -74,6 +74,8 @@ pub(super) struct Locks {
     lease: Option<(Duration, Saved)>,
     /// The deferred requests that wait for a lease.
     lease_waiters: Vec<ReqId>,
+    /// The programs that have ended and whose locks are kept (exec.rs), and since when.
+    idle_programs: HashMap<InodeNo, Instant>,
     /// The timers that end the open locks of truncations.
     truncations: HashMap<InodeNo, ReqId>,
     /// By the inode of an SQLite log.
@@ -110,6 +112,11 @@ impl Locks {
     pub(super) fn claims(&self) -> impl Iterator<Item = Claim> + '_ {
         let claim = |&(ino, owner)| Claim::LostLock { ino, owner };
         self.lost.iter().map(claim).chain(self.owners.claims())
+    }
+
+    /// Forgets the idle locks, which a new connection releases by not claiming them.
+    pub(super) fn forget_idle(&mut self) {
+        self.idle_programs.clear();
     }
 
     /// Adopts the predecessor's lock owners, with their open handles, ranges and processes.

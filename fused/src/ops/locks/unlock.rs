@@ -203,7 +203,9 @@ impl Ops {
         state.extend_guard(ino);
         let mut unlocks = Vec::new();
         for owner in state.locks.owners.note_release(ino, fh) {
-            unlocks.push(Unlock::begin_all(&mut state, ino, owner));
+            if !state.keep_idle(ino, owner) {
+                unlocks.push(Unlock::begin_all(&mut state, ino, owner));
+            }
         }
         state.release_index(ino);
         let waiters = if state.expects_release(ino) {
@@ -308,6 +310,7 @@ impl Ops {
     /// Handles `AwaitUnlocks`: answers once the locks on `ino` that have been closed are released.
     pub(in crate::ops) fn await_unlocks(&self, ino: InodeNo, number: u64) {
         let answer = move |ops: &Ops| {
+            ops.release_idle(ino);
             let last = lock(&ops.state).locks.owners.next_serial();
             let send = move |ops: &Ops| ops.control.send(&FusedToRaftd::Unlocked { number });
             ops.after_unlocks(ino, None, last, Box::new(send));

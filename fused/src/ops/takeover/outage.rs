@@ -123,6 +123,8 @@ impl Ops {
         state.takeover.is_outside_cluster = false;
         state.recount_held();
         self.outage_changed.notify_all();
+        drop(state);
+        self.control.uncork();
     }
 
     /// Records whether the parent is waiting for a raftd to start.  Waiting requests can block that

@@ -85,6 +85,7 @@ impl Ops {
         state
             .inodes
             .end_content_grants(InodeNo(0)..InodeNo(u64::MAX));
+        state.locks.forget_idle();
         let mut claims = state.claims();
         claims.extend(state.needs_lease.then_some(Claim::Gates));
         drop(state);

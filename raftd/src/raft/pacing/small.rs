@@ -14,7 +14,7 @@
 
 //! Tells small writes, which are never paced, from bulk data in small pieces.
 //!
-//! Only the volume decides.  Each file has an allowance, so one fast writer does not use up that of
+//! Only the volume decides, since fused joins writes.  Each file has an allowance, so one fast writer does not use up that of
 //! the node.  The node has one too, or a copy of many small files would not count as bulk data.
 
 use super::Write;
@@ -23,8 +23,6 @@ use common::fs::InodeNo;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The largest small write.
-const LEN_MAX: usize = 16 << 10;
 /// The bytes of small writes in each PERIOD, to one file and to all.
 const FILE_BYTES: usize = 128 << 10;
 const NODE_BYTES: usize = 512 << 10;
@@ -52,9 +50,7 @@ impl SmallWrites {
             *self = SmallWrites::new(now);
         }
         let to_file = self.files.get(&write.file).copied().unwrap_or(0);
-        write.len <= LEN_MAX
-            && to_file + write.len <= FILE_BYTES
-            && self.total + write.len <= NODE_BYTES
+        to_file + write.len <= FILE_BYTES && self.total + write.len <= NODE_BYTES
     }
 
     pub fn count(&mut self, write: Write) {
@@ -81,7 +77,7 @@ mod tests {
     fn only_the_busy_file_has_bulk_writes() {
         let now = Instant::now();
         let mut small = SmallWrites::new(now);
-        assert!(!is_small(&mut small, 1, LEN_MAX + 1, now));
+        assert!(!is_small(&mut small, 1, FILE_BYTES + 1, now));
         let count = (0..1000).filter(|_| is_small(&mut small, 1, 4096, now));
         assert_eq!(count.count(), FILE_BYTES / 4096);
         assert!(is_small(&mut small, 2, 4096, now));
