@@ -79,6 +79,27 @@ fn a_stalled_queue_delays_no_other_and_leaves_its_payloads_in_the_log() {
 }
 
 #[test]
+fn consecutive_small_writes_share_a_job() {
+    let dir = Dir::new("queue");
+    let (mut node, store, [slow, _]) = two_files(&dir.0);
+    let paused = pause(&node, &store, slow);
+    let want = Random::new(1).bytes(200_000);
+    let append = |part: &[u8]| (write(slow, WriteAt::End), part.to_vec());
+    queue(&mut node, want.chunks(100).map(append));
+    // A job of its own takes more memory than such a payload.
+    assert!(store.queues().memory() < want.len() + 10_000);
+    queue(
+        &mut node,
+        [(write(slow, WriteAt::Offset(0)), vec![2; 4096])],
+    );
+    drop(paused);
+    drop(pause(&node, &store, slow));
+    assert!(node.read(slow) == [vec![2; 4096], want].concat());
+    assert_eq!(store.queues().memory(), 0);
+    assert_eq!(store.account().backlog().bytes, 0);
+}
+
+#[test]
 fn apply_waits_at_the_memory_limit() {
     let dir = Dir::new("queue");
     let (mut node, store, _) = two_files(&dir.0);
@@ -95,7 +116,8 @@ fn apply_waits_at_the_memory_limit() {
         );
     }
     assert!(store.queues().is_long(files[0]) && store.queues().memory() < 25 << 20);
-    let small = || (write(files[0], WriteAt::End), vec![1]);
+    // Consecutive writes would share a job.
+    let small = || (write(files[0], WriteAt::Offset(0)), vec![1]);
     let before = store.queues().memory();
     queue(&mut node, [small()]);
     let count = ((34 << 20) - before) / (store.queues().memory() - before);
