@@ -54,6 +54,29 @@ pub fn encode(entries: &[AclEntry]) -> Vec<u8> {
     VERSION.into_iter().chain(entries).collect()
 }
 
+/// The group and other bits of the mode that would give some user more than the ACL with these
+/// `entries` does, in a file of the owner `uid` and the group `gid`.
+pub fn unsafe_bits(entries: &[AclEntry], uid: u32, gid: u32) -> u32 {
+    let last = entries.iter().rfind(|e| matches!(e.tag, GROUP_OBJ | MASK));
+    let mask = last.map_or(0, |e| u32::from(e.perm));
+    // Linux then ignores the ACL.
+    if mask == 0 {
+        return 0;
+    }
+    let bits = |e: &AclEntry| {
+        let denied = 0o7 & !(u32::from(e.perm) & mask);
+        match e.tag {
+            // A named user may or may not be in the file's group.
+            USER if e.id != uid => denied << 3 | denied,
+            GROUP_OBJ => denied << 3,
+            // A named group takes nothing from a member of the file's group.
+            GROUP if e.id != gid => denied,
+            _ => 0,
+        }
+    };
+    entries.iter().map(bits).fold(0, |all, bits| all | bits)
+}
+
 impl AclEntry {
     fn decode(bytes: &[u8; 8]) -> AclEntry {
         let [a, b, c, d, id @ ..] = *bytes;

@@ -76,26 +76,8 @@ impl Acl {
         (mode, all)
     }
 
-    /// The group and other bits of the mode that would give some user more than this ACL does, in a
-    /// file of the owner `uid` and the group `gid`.
     pub fn unsafe_bits(&self, uid: u32, gid: u32) -> u32 {
-        let mask = self.mode().0 >> 3 & u32::from(RWX);
-        // Linux then ignores the ACL.
-        if mask == 0 {
-            return 0;
-        }
-        let bits = |e: &AclEntry| {
-            let denied = u32::from(RWX) & !(u32::from(e.perm) & mask);
-            match e.tag {
-                // A named user may or may not be in the file's group.
-                USER if e.id != uid => denied << 3 | denied,
-                GROUP_OBJ => denied << 3,
-                // A named group takes nothing from a member of the file's group.
-                GROUP if e.id != gid => denied,
-                _ => 0,
-            }
-        };
-        self.0.iter().map(bits).fold(0, |all, bits| all | bits)
+        acl::unsafe_bits(&self.0, uid, gid)
     }
 
     /// Sets the permissions of the three entries that correspond to the owner, group and other bits

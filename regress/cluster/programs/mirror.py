@@ -262,6 +262,22 @@ done = attempt(1, "mirror", "/t", M)
 check(done.returncode == 2 and b".dfsd: not copied" in done.stderr, done)
 equal()
 
+# On a disk without ACLs, the mask does not become the group's permission.
+if sys.platform == "linux":
+    PLAIN = f"{CLUSTER}/plain"
+    os.mkdir(PLAIN)
+    os.mkdir(f"{A}/acl")
+    put(f"{A}/acl/secret", b"secret", mode=0o600)
+    subprocess.run(["setfacl", "-m", "u:65534:rw", f"{A}/acl/secret"], check=True)
+    same(stat.S_IMODE(os.stat(f"{A}/acl/secret").st_mode), 0o660)
+    subprocess.run(["mount", "-t", "ramfs", "ramfs", PLAIN], check=True)
+    try:
+        does(1, "mirror", "/acl", f"{PLAIN}/m")
+        same(stat.S_IMODE(os.stat(f"{PLAIN}/m/secret").st_mode), 0o600)
+    finally:
+        subprocess.run(["umount", PLAIN], check=True)
+    shutil.rmtree(f"{A}/acl")
+
 # A full disk, whose lost+found stays; a mount point in the mirror.
 if sys.platform == "linux":
     DISK = f"{M}/disk"

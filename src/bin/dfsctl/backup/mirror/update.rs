@@ -28,12 +28,13 @@ use crate::files::escape;
 use crate::files::report::{Failure, Outcome, Progress};
 use crate::files::session::Session;
 use crate::output::show_progress;
+use common::acl;
 use common::fs::{Attr, IO_MAX, InodeNo, S_IFMT};
 use common::log::reason;
 use common::log_warnx;
 use common::sys::dir::{Inode, mknod};
 use common::sys::file::{close, next_data};
-use common::xattr::CAPABILITY;
+use common::xattr::{ACL_ACCESS, CAPABILITY};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::File;
@@ -363,14 +364,29 @@ impl Update<'_> {
         } else {
             local.mode
         };
-        if mode != attr.mode && !attr.is_symlink() {
-            inode.chmod(attr.mode & !S_IFMT)?;
+        let wanted = safe_mode(inode, node)?;
+        if mode != wanted && !attr.is_symlink() {
+            inode.chmod(wanted & !S_IFMT)?;
         }
         if local.mtime != attr.mtime {
             inode.set_times(attr.atime, attr.mtime)?;
         }
         Ok(())
     }
+}
+
+/// The mode for the local copy of `node`.  If that has not got the ACL, the original mode could admit
+/// users whom the ACL denies.
+fn safe_mode(inode: Inode<'_>, node: &Node) -> io::Result<u32> {
+    let attr = &node.attr;
+    let Some(access) = node.xattrs.iter().find(|(name, _)| name == ACL_ACCESS) else {
+        return Ok(attr.mode);
+    };
+    if inode.xattrs()?.contains(access) {
+        return Ok(attr.mode);
+    }
+    let entries = acl::decode(&access.1).unwrap_or_default();
+    Ok(attr.mode & !acl::unsafe_bits(&entries, attr.uid, attr.gid))
 }
 
 /// Whether a local inode already has the mode, owner, mtime and extended attributes of `node`.
