@@ -29,7 +29,7 @@ use bytes::Bytes;
 use common::ctl::Wait;
 use common::early_reply::{Returns, WriteFacts};
 use common::edit::{Edit, Part};
-use common::fs::{Cred, FsError, InodeNo};
+use common::fs::{Cred, FsError, IO_MAX, InodeNo};
 use common::msg::{ChannelKind, FsOp, FsRep, RaftdToFused, SMALL_WRITE_MAX};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -235,8 +235,14 @@ impl Client {
                 self.mounts.ahead.enters_backlog();
                 self.mounts.read_barrier.held_lease().revoke_shares();
                 let queued = self.mounts.backlog_bytes.fetch_add(len, Ordering::Relaxed) + len;
+                // A joined write is acknowledged already, and `Accepted` lets fused fill the next.
+                let next = if channel == ChannelKind::Control {
+                    IO_MAX
+                } else {
+                    0
+                };
                 let is_slow =
-                    || queued > ACKNOWLEDGED_MAX || self.mounts.proposer.pacer.is_pacing();
+                    || queued + next > ACKNOWLEDGED_MAX || self.mounts.proposer.pacer.is_pacing();
                 let deferred = accepted.take_if(|_| len > 0 && is_slow());
                 mutation.accepted = deferred.zip(Some(halfway_to(deadline)));
                 backlog.push_back(mutation);
