@@ -56,6 +56,33 @@ fn is_killed(test: &str, dir: &Path, call: &str, when: u32) -> bool {
     is_killed
 }
 
+/// The numbers at which every thread's `call` fails in a run of `test`, like the unlink(2) of a
+/// missing file.  Such a call changes nothing, so a kill at the next one leaves the same state.
+fn failing_calls(test: &str, dir: &Path, call: &str) -> BTreeSet<u32> {
+    let traces = Dir::new("traces");
+    let mut strace = Process::new("strace");
+    strace
+        .args(["-ff", "-qq", "-o"])
+        .arg(traces.0.join("thread"));
+    strace.args(["-e", &format!("trace={call}"), "-e", "signal=none"]);
+    strace.arg(common::sys::process::current_exe().unwrap());
+    strace.args(["--exact", test]);
+    let done = strace.env("DFSD_REGRESS_START", dir).output().unwrap();
+    assert!(done.status.success(), "{call}: {done:?}");
+    let [mut failed, mut succeeded] = [BTreeSet::new(), BTreeSet::new()];
+    for trace in fs::read_dir(&traces.0).unwrap() {
+        let trace = fs::read_to_string(trace.unwrap().path()).unwrap();
+        for (when, line) in (1..).zip(trace.lines()) {
+            if line.contains(" = -1 ") {
+                failed.insert(when);
+            } else {
+                succeeded.insert(when);
+            }
+        }
+    }
+    &failed - &succeeded
+}
+
 /// Kills a start at every possible step, each time on a fresh copy of `dir`.
 fn at_each_step(dir: &Path, check: impl Fn(&Path)) {
     kill_at_each_step("quarantine::start", dir, check);
@@ -74,7 +101,11 @@ pub fn kill_at_each_step(test: &str, dir: &Path, check: impl Fn(&Path)) {
     let began = Instant::now();
     let mut killed = 0;
     for call in CALLS {
-        for when in 1.. {
+        fs::create_dir(&copy).unwrap();
+        copy_to(dir, &copy);
+        let failing = failing_calls(test, &copy, call);
+        fs::remove_dir_all(&copy).unwrap();
+        for when in (1..).filter(|when| !failing.contains(when)) {
             fs::create_dir(&copy).unwrap();
             copy_to(dir, &copy);
             let is_killed = is_killed(test, &copy, call, when);
