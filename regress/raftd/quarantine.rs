@@ -69,7 +69,8 @@ fn failing_calls(test: &str, dir: &Path, call: &str) -> BTreeSet<u32> {
     strace.args(["--exact", test]);
     let done = strace.env("DFSD_REGRESS_START", dir).output().unwrap();
     assert!(done.status.success(), "{call}: {done:?}");
-    let [mut failed, mut succeeded] = [BTreeSet::new(), BTreeSet::new()];
+    let mut failed = BTreeSet::new();
+    let mut succeeded = BTreeSet::new();
     for trace in fs::read_dir(&traces.0).unwrap() {
         let trace = fs::read_to_string(trace.unwrap().path()).unwrap();
         for (when, line) in (1..).zip(trace.lines()) {
