@@ -116,6 +116,8 @@ report([libc.fsync(fd) for fd in (told, untold, writer, untold, writer)])";
     program.expect("3");
     program.resume();
     program.expect("-1");
+    // fused saves that it has reported an error only after its reply, so a crash can repeat one.
+    m.raftd.await_invalidations();
     m.raftd.set_mode(Mode::Apply);
     if !m.take_over() {
         return;
