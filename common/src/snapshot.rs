@@ -25,6 +25,7 @@ pub use crate::identity::{ClusterId, ClusterIdentity};
 use crate::transaction::TreePath;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// Most named and scheduled snapshots together.  Each other kind has this limit for itself.
 pub const SNAPSHOTS_MAX: usize = 256;
@@ -126,6 +127,9 @@ pub struct OpenedSnapshot {
     /// Its root directory.
     pub root: InodeNo,
 }
+
+/// How long a dfsctl that has finished waits for the removal of its pins, which goes on without it.
+pub const UNPIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A request of the backup commands of dfsctl.  Those that change something are answered with Done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

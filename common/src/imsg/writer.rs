@@ -17,6 +17,7 @@
 use super::{Header, IMSG_HEADER_SIZE, ImsgError, Message, TYPE_VERSION, check_attachments};
 use crate::sys::poll::{PollFlags, wait};
 use crate::sys::socket;
+use nix::sys::socket::{Shutdown, shutdown};
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::marker::PhantomData;
@@ -269,8 +270,13 @@ impl<Tx: Message> ImsgWriter<Tx> {
 
     /// Shuts the socket down in both directions, which also wakes a blocked reader.
     pub fn shutdown(&self) -> io::Result<()> {
-        use nix::sys::socket::{Shutdown, shutdown};
         Ok(shutdown(self.socket.as_raw_fd(), Shutdown::Both)?)
+    }
+
+    /// Ends only the sending direction, so that the peer reads the end of the stream.  Queued
+    /// messages are never sent.
+    pub fn shutdown_sending(&self) -> io::Result<()> {
+        Ok(shutdown(self.socket.as_raw_fd(), Shutdown::Write)?)
     }
 }
 

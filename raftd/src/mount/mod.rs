@@ -525,7 +525,11 @@ impl Mounts {
 
     /// Removes a client whose channel has closed, and closes all its handles.
     fn detach(self: &Arc<Self>, client: &Arc<Client>) {
-        client.shutdown();
+        if client.has_pins.load(Ordering::Relaxed) {
+            spawn(client.clone().unpin_and_shut_down());
+        } else {
+            client.shutdown();
+        }
         // A dfsctl that has gone was killed, perhaps because it had lost a lock.
         if client.kind.is_dfsctl() {
             client.finished.send_replace(true);
@@ -540,9 +544,6 @@ impl Mounts {
         let held: Vec<InodeNo> = client.open.lock().drain().map(|(ino, _)| ino).collect();
         held.into_iter()
             .for_each(|ino| self.release_if_unused_orphan(ino));
-        if client.has_pins.load(Ordering::Relaxed) {
-            spawn(self.clone().unpin_snapshots(client.id.0..client.id.0 + 1));
-        }
     }
 
     /// The record of each configured mount, for dfsctl.

@@ -33,7 +33,7 @@ import subprocess
 import sys
 
 import restarts
-from files import attempt, does
+from files import does
 from lockers import TAKES_OVER, Locker, end_all, must_wait
 from nodes import CLUSTER, A, B, C, check, eventually, fails, get, put, retry, same
 
@@ -97,8 +97,7 @@ for n in range(10):
     does(1, "snapshot", "take", f"s{n}")
     os.close(fd)
     same(does(1, "snapshot", "diff", f"s{n}"), b"", "a snapshot")
-    # raftd may not have noticed yet that the diff has ended.
-    retry(lambda n=n: attempt(1, "snapshot", "drop", f"s{n}").returncode == 0, "snapshot drop")
+    does(1, "snapshot", "drop", f"s{n}")
 
     fd = hold(f"idle{n}")
     eventually(lambda n=n: get(f"{B}/idle{n}") == HELD, "a writer that has paused")

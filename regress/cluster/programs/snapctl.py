@@ -181,6 +181,25 @@ for period in "1m", "1h", "1w":
     run(1, "snapshot", "every", period, "keep", 1)
 refused(1, "at most 4 schedules", "snapshot", "every", "2w", "keep", 1)
 
+# A command that has ended no longer uses its snapshot, although its node is far from the leader.
+for period in "1s", "1m", "1h", "1w":
+    run(1, "snapshot", "every", period, "keep", 0)
+near = leader()
+far = near % 3 + 1
+ctl("far", "100", far)
+READERS = (
+    (0, "export", "-f", "{}", "/b"),
+    (1, "export", "-f", "{}", "/missing"),
+    (0, "snapshot", "diff", "{}", "{}"),
+    (0, "snapshot", "restore", "-n", "{}", "/b"),
+    (0, "mirror", "-f", "{}", "/", f"{CLUSTER}/mirror"),
+)
+for number, (status, *words) in enumerate(READERS):
+    name = str(253 - number)
+    command = dfsctl(far, *(word.replace("{}", name) for word in words))
+    same(subprocess.run(command, stdout=subprocess.DEVNULL, check=False).returncode, status, words)
+    run(near, "snapshot", "drop", name)
+
 # Without a quorum the list is still shown.
 ctl("stop", 1, 3)
 eventually(lambda: subprocess.run(dfsctl(2, "status"), capture_output=True, check=False).returncode)

@@ -15,7 +15,8 @@
 //! The snapshots that a dfsctl opens.  They are pinned until its connection closes.
 
 use super::reader::read_error;
-use crate::env::clock::Instant;
+use crate::env::clock::{Instant, timeout};
+use crate::env::task::spawn;
 use crate::fs::identity;
 use crate::fs::op::Op;
 use crate::fs::snapshot::{self, Snapshot};
@@ -25,9 +26,10 @@ use common::ctl::Wait;
 use common::fs::{FsError, InodeNo, ReqId};
 use common::msg::FsRep;
 use common::snapshot::{
-    BackupOp, OpenSnapshot, OpenedSnapshot, SnapshotKind, is_valid_name, join_ino,
+    BackupOp, OpenSnapshot, OpenedSnapshot, SnapshotKind, UNPIN_TIMEOUT, is_valid_name, join_ino,
 };
 use common::transaction::TreePath;
+use futures_util::FutureExt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -143,6 +145,15 @@ impl Client {
         self.has_pins.store(true, Ordering::Relaxed);
         let limit = deadline.saturating_duration_since(Instant::now());
         self.mounts.proposer.commit(op, limit).await.map(drop)
+    }
+
+    /// Task: removes the pins of a dfsctl that has finished sending, and then closes its connection.
+    /// dfsctl waits for that, so that the next command of a script can drop the snapshot.
+    pub(in crate::mount) async fn unpin_and_shut_down(self: Arc<Self>) {
+        let id = self.id.0;
+        let unpinned = spawn(self.mounts.clone().unpin_snapshots(id..id + 1));
+        let _ = timeout(UNPIN_TIMEOUT, self.while_quorum(unpinned.map(|_| Ok(())))).await;
+        self.shutdown();
     }
 }
 

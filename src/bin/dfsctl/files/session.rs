@@ -22,6 +22,7 @@ use common::ctl::{CtlMount, CtlRep, CtlReq};
 use common::fs::{Attr, Cred, FsError, InodeNo, MountRoot, ReqId};
 use common::imsg::{Imsg, ImsgReader, ImsgWriter, Imsgbuf, Message, ReadStatus};
 use common::msg::{BULK_BUF, FUSED_FRAME_MAX, FsOp, FsRep, FusedToRaftd, RaftdToFused};
+use common::snapshot::UNPIN_TIMEOUT;
 use common::sys::poll::{self, PollFlags};
 use common::sys::socket::{set_bufs, socketpair};
 use common::transaction::TreePath;
@@ -55,6 +56,17 @@ pub struct Session {
     early: HashMap<ReqId, Answer>,
     /// Requests whose results are to be dropped when they arrive.
     discarded: HashSet<ReqId>,
+    /// It has asked for a snapshot, which stays pinned until the session ends.
+    has_pins: bool,
+}
+
+impl Drop for Session {
+    /// Waits until raftd has removed the session's pins, after which it closes the socket.
+    fn drop(&mut self) {
+        if self.has_pins && self.writer.shutdown_sending().is_ok() {
+            while receive(&mut self.reader, UNPIN_TIMEOUT).is_ok() {}
+        }
+    }
 }
 
 /// A message about one request.
@@ -91,11 +103,10 @@ impl Session {
             set_bufs(end.as_fd(), BULK_BUF).map_err(|e| Failure::error(e).at("setsockopt"))?;
         }
         let (mounts, roots) = attach(socket, theirs)?;
-        Ok(Session {
-            mounts,
-            roots,
-            ..Session::new(ours)
-        })
+        let mut session = Session::new(ours);
+        session.mounts = mounts;
+        session.roots = roots;
+        Ok(session)
     }
 
     /// A session on a socket whose other end raftd already has.
@@ -111,6 +122,7 @@ impl Session {
             timeout: TIMEOUT,
             early: HashMap::new(),
             discarded: HashSet::new(),
+            has_pins: false,
         }
     }
 
@@ -182,6 +194,7 @@ impl Session {
     /// Like `send`, but the request is written with others by the next `send`, `wait` or `receive`.
     pub fn queue(&mut self, op: FsOp, bulk: Vec<u8>) -> Outcome<ReqId> {
         self.last_id += 1;
+        self.has_pins |= matches!(op, FsOp::OpenSnapshot(_));
         let id = ReqId(self.last_id);
         let cred = Cred::default();
         let request = FusedToRaftd::Req { id, cred, op };
