@@ -45,6 +45,8 @@ const RETRY: Duration = Duration::from_secs(1);
 const IDLE: Duration = Duration::from_secs(10);
 /// Inodes that are listed at a time.
 const INODES: usize = 64;
+/// The shortest pause.  A timer rounds up to milliseconds, which is longer than a small file takes.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
 const TIME_SLICE: Duration = Duration::from_millis(1);
 /// The approximate size of the checksums of one extent.
 const CHECKSUM_BYTES: usize = 256;
@@ -89,6 +91,7 @@ pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>, last: LastScr
         saved: progress,
         saved_at: Instant::now(),
         unsynced: 0,
+        throttle: Throttle::new(conf),
     };
     loop {
         wait_for_schedule(conf).await;
@@ -108,7 +111,7 @@ pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>, last: LastScr
                 }
                 sleep(IDLE).await;
             }
-            scrub_log(store, conf).await;
+            scrub_log(store, &mut scrub.throttle).await;
             SCRUB_PASSES.add(1);
             if has_read_metadata {
                 scrub.progress.completed = Some(now().sec);
@@ -146,6 +149,7 @@ struct Scrub<'a> {
     saved_at: Instant,
     /// Bytes of new checksums that await a checkpoint.
     unsynced: usize,
+    throttle: Throttle<'a>,
 }
 
 impl Scrub<'_> {
@@ -180,12 +184,12 @@ impl Scrub<'_> {
             store.trigger_checkpoint();
             self.unsynced = 0;
         }
-        // Files stored in their inode are not throttled below, so pause between batches.
-        sleep(RETRY_SOON).await;
         if store.is_witness() {
             return None;
         }
+        let started = Instant::now();
         let listed = block_in_place(|| file::list(&store.meta().read(), first, INODES));
+        self.throttle.after_read(0, started).await;
         let Ok(page) = listed else {
             // Skip the damaged records; `scrub_metadata` deals with them.
             let next = first.0.checked_add(INODES as u64)?;
@@ -214,7 +218,7 @@ impl Scrub<'_> {
             let (bytes_read, new) = scrub_extent(store, ino, extent).await.unwrap_or_default();
             self.unsynced += new;
             self.reach(Stage::Files(ino, next));
-            throttle(self.conf, bytes_read, started).await;
+            self.throttle.after_read(bytes_read, started).await;
         }
     }
 }
@@ -246,7 +250,7 @@ fn next_ino(store: &Store) -> u64 {
 }
 
 /// Verifies the Raft log at the configured rate; lagging peers and the next start depend on it.
-async fn scrub_log(store: &Store, conf: &watch::Receiver<Conf>) {
+async fn scrub_log(store: &Store, throttle: &mut Throttle<'_>) {
     let mut after = SegmentId::default();
     let mut at = SegmentId::default();
     let mut from = ScrubPos::default();
@@ -268,7 +272,7 @@ async fn scrub_log(store: &Store, conf: &watch::Receiver<Conf>) {
         }
         // Do not keep the segment from being recycled during the pause.
         drop(segment);
-        throttle(conf, bytes_read, started).await;
+        throttle.after_read(bytes_read, started).await;
     }
 }
 
@@ -333,21 +337,41 @@ impl MetaScan {
     }
 }
 
-/// Counts `bytes_read`, and sleeps to keep to the configured rate, at least as long as the read has
-/// taken.  Outside the configured hours, it first waits for them.
-async fn throttle(conf: &watch::Receiver<Conf>, bytes_read: u64, started: Instant) {
-    SCRUB_BYTES.add(bytes_read);
-    let took = started.elapsed();
-    let pause = bytes_read as f64 / wait_for_schedule(conf).await as f64;
-    sleep(Duration::from_secs_f64(pause).max(2 * took) - took).await;
+/// Keeps the scrub to the configured rate, and has it pause for at least as long as it reads.
+struct Throttle<'a> {
+    conf: &'a watch::Receiver<Conf>,
+    /// The pauses that have been put off, because they are shorter than `PAUSE_MIN`.
+    owed: Duration,
+}
+
+impl<'a> Throttle<'a> {
+    fn new(conf: &'a watch::Receiver<Conf>) -> Self {
+        let owed = Duration::ZERO;
+        Throttle { conf, owed }
+    }
+
+    /// Counts `bytes_read`, and pauses if that is due.  Outside the configured hours, it first waits
+    /// for them.
+    async fn after_read(&mut self, bytes_read: u64, started: Instant) {
+        SCRUB_BYTES.add(bytes_read);
+        let took = started.elapsed();
+        let allowed = bytes_read as f64 / wait_for_schedule(self.conf).await as f64;
+        self.owed += Duration::from_secs_f64(allowed).max(2 * took) - took;
+        if self.owed >= PAUSE_MIN {
+            sleep(std::mem::take(&mut self.owed)).await;
+        }
+    }
 }
 
 /// Waits until dfsd.conf allows scrubbing; returns the rate in bytes per second.
 async fn wait_for_schedule(conf: &watch::Receiver<Conf>) -> u64 {
     loop {
-        let conf = conf.borrow().clone();
-        if conf.scrub_rate > 0 && is_within(conf.scrub_hours, unix_time().as_secs() / 3600 % 24) {
-            return conf.scrub_rate;
+        let (rate, hours) = {
+            let conf = conf.borrow();
+            (conf.scrub_rate, conf.scrub_hours)
+        };
+        if rate > 0 && is_within(hours, unix_time().as_secs() / 3600 % 24) {
+            return rate;
         }
         sleep(IDLE).await;
     }
