@@ -17,6 +17,7 @@
 
 use super::pending::Processes;
 use serde::{Deserialize, Serialize};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 /// The promise, not one of pledge(2), that this module needs.
@@ -39,16 +40,18 @@ pub struct Holder {
     pub pid: u32,
     /// The inode number of a pidfd.  Before Linux 6.9 it is the same for all processes.
     inode: Option<u64>,
-    /// The start time, unless /proc hides it.
+    /// The start time, unless /proc hides it or the inode number is enough.
     started: Option<u64>,
 }
 
 impl Holder {
     /// The process that has the ID `pid` now.
     pub fn find(pid: u32, processes: Option<&Processes>) -> Holder {
+        let inode = pidfd_inode(pid);
+        let processes = processes.filter(|_| !is_unique(inode));
         Holder {
             pid,
-            inode: pidfd_inode(pid),
+            inode,
             started: processes.and_then(|processes| processes.start_time(pid)),
         }
     }
@@ -69,8 +72,7 @@ impl Holder {
     /// Whether this process still exists.  Its start time is read only if the pidfd proves nothing,
     /// because that can block.
     pub fn exists(&self, processes: Option<&Processes>) -> bool {
-        let is_unique = self.inode.is_some() && self.inode != pidfd_inode(std::process::id());
-        let processes = processes.filter(|_| !is_unique);
+        let processes = processes.filter(|_| !is_unique(self.inode));
         self.has_thread(self.pid, processes.and_then(|it| it.start_time(self.pid)))
     }
 
@@ -88,6 +90,12 @@ impl Holder {
         let differ = |a: Option<u64>, b: Option<u64>| a.zip(b).is_some_and(|(a, b)| a != b);
         differ(self.inode, other.inode) || differ(self.started, other.started)
     }
+}
+
+/// Whether `inode`, the number of a pidfd, is known to identify one process.
+fn is_unique(inode: Option<u64>) -> bool {
+    static OWN: LazyLock<Option<u64>> = LazyLock::new(|| pidfd_inode(std::process::id()));
+    inode.zip(*OWN).is_some_and(|(inode, own)| inode != own)
 }
 
 /// The ID of the process of `thread`, which outlasts the thread's own.  Returns `thread` itself if
@@ -177,7 +185,8 @@ mod tests {
             .spawn()
             .unwrap();
         let holder = Holder::find(child.id(), Some(processes));
-        assert!((before..=now()).contains(&holder.started.unwrap()));
+        assert!((before..=now()).contains(&processes.start_time(child.id()).unwrap()));
+        assert_ne!(holder.started.is_some(), is_unique(holder.inode));
         let parent = std::os::unix::process::parent_id();
         let found = ancestors(child.id(), Some(processes));
         assert!(found.starts_with(&[std::process::id(), parent]));

@@ -176,11 +176,14 @@ impl Device {
         reply: ReplyEmpty,
     ) {
         let tag = self.handle_tag(req, at.ino, Some(at.fh), Class::Lock);
-        let caller = self.verified_caller(req);
         let reply = empty_reply(tag, reply);
         match lock_in(at, end, owner, pid, typ) {
-            Some(lock_in) => self.ops.lock(call(req).id, caller, lock_in, wait, reply),
+            Some(lock_in) => {
+                let caller = self.verified_caller(req);
+                self.ops.lock(call(req).id, caller, lock_in, wait, reply);
+            }
             None => {
+                self.ops.note_request(req.pid());
                 let range = LockRange::new(at.offset, end);
                 self.ops.unlock(call(req), at, owner, range, reply);
             }

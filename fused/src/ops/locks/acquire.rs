@@ -242,8 +242,8 @@ impl Ops {
         let pid = call.caller.pid;
         let is_granted = response.result.is_ok();
         let holder = is_granted.then(|| self.find_holder(call.lock_in.pid));
-        if is_granted {
-            self.note_first_lock(fh, call.caller);
+        if let Some(holder) = holder {
+            self.note_first_lock(fh, call.caller, holder);
         }
         let mut state = lock(&self.state);
         let waiter = state.locks.waiters.remove(&call.id);

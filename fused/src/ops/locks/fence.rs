@@ -97,18 +97,22 @@ impl Ops {
         state.locks.owners.add_holder(ino, owner, holder, exists);
     }
 
-    /// Completes the origin of `fh`, if `caller` has been granted the first lock through it.
-    pub(super) fn note_first_lock(&self, fh: Fh, caller: Caller) {
+    /// Completes the origin of `fh`, if `caller` of process `holder` has been granted the first lock
+    /// through it.
+    pub(super) fn note_first_lock(&self, fh: Fh, caller: Caller, holder: Holder) {
         let mut origin = lock(&self.state).handles.origin(fh);
         if origin.first_lock.is_some() {
             return;
         }
-        let processes = self.processes.as_ref();
-        // The opener is not waiting for fused, so its start time must not be read.
-        let opener = Holder::find(holder::process_of(origin.thread, processes), None);
-        let opener = Some(opener).filter(|it| it.pid != 0 && it.exists(None));
-        let shown = processes.and_then(|all| all.cred(caller.pid));
-        let uid = shown.unwrap_or(caller.cred).uid;
+        let opener = if [caller.pid, holder.pid].contains(&origin.thread) {
+            Some(holder)
+        } else {
+            // The opener is not waiting for fused, so its start time must not be read.
+            let pid = holder::process_of(origin.thread, self.processes.as_ref());
+            Some(Holder::find(pid, None)).filter(|it| it.exists(None))
+        };
+        let opener = opener.filter(|it| it.pid != 0);
+        let uid = caller.cred.uid;
         origin.first_lock = Some(FirstLock { opener, uid });
         lock(&self.state).handles.set_origin(fh, origin);
     }
