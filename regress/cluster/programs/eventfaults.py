@@ -52,7 +52,7 @@ from nodes import (
     retrying,
     same,
 )
-from restarts import Worker, ctl, kill_fused, kill_raftd, make_leader, pids, restart
+from restarts import Worker, ctl, kill_fused, kill_raftd, make_leader, pids, restart, resync
 from watchers import (
     MARKER,
     SENTINELS,
@@ -516,6 +516,10 @@ def restart_2():
     restart(2)
 
 
+def resync_2():
+    resync(2)
+
+
 def turn_off():
     set_option(False)
 
@@ -530,7 +534,7 @@ def survives(fault, when):
     pid, raftd, before = events_process(), pids(2, "raftd"), losses()
     with Watch(top, ".") as watch:
         when(fault, top, pid)
-        if fault is not kill_raftd_2:
+        if fault not in (kill_raftd_2, resync_2):
             eventually(lambda: has_exited(pid), "the old events process remains")
         if fault is turn_off:
             check_files(f"{B}/{top}")
@@ -571,5 +575,5 @@ for when in (while_due, while_blocked, while_busy):
     survives(kill_raftd_2, when)
     if TAKES_OVER:
         survives(kill_fused_2, when)
-for fault, when in itertools.product((restart_2, turn_off), (while_due, while_busy)):
+for fault, when in itertools.product((restart_2, resync_2, turn_off), (while_due, while_busy)):
     survives(fault, when)

@@ -32,6 +32,7 @@ import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 from files import does, local
+from lockers import BIN
 from nodes import (
     CLUSTER,
     RENAME_EXCHANGE,
@@ -448,6 +449,13 @@ def sandbox():
     same((os.listdir(f"{B}/covered"), os.listdir(f"{root}/covered")), ([], ["below"]))
 
 
+def old_kernel():
+    """With this personality, uname(2) reports a release of Linux 2.6."""
+    command = ["setarch", "--uname-2.6", f"{BIN}/dfsd", "-n", "-f", f"{CLUSTER}/n2/conf"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    check(done.returncode == 1 and "need 6.5 or newer" in done.stderr, done)
+
+
 def no_events_on(*mounts):
     """The sentinel is a local change on the first mount of node 2, unless that has the option."""
     name, writer = f"file{next(numbers)}", B if B in mounts else A
@@ -499,6 +507,7 @@ try:
     set_option(True)
     settle()
     sandbox()
+    old_kernel()
 finally:
     libc.umount(f"{B}/covered".encode())
 retry(closes_are_logged, "no entries with the option")
