@@ -106,6 +106,25 @@ def follows_after_stopped_lookup_process():
         await_move(fd, name)
 
 
+def keeps_mount_while_lookup_process_is_stopped():
+    """The attempts are made in order, so the later move shows that the first attempt has ended."""
+    os.makedirs(f"{A}/from/outer/point")
+    same(libc.mount(b"none", f"{A}/from/outer/point".encode(), b"tmpfs", 0, None), 0)
+    try:
+        mkfile(f"{A}/from/outer/point/mark")
+        outer, later = os.open(f"{A}/from/outer", os.O_RDONLY), open_new_directory("later")
+        with stopped(lookup_process()):
+            for name in ("outer", "later"):
+                os.rename(f"{B}/from/{name}", f"{B}/to/{name}")
+            eventually(lambda: kernel_path(later) != f"{A}/from/later", "no attempt")
+        await_move(outer, "outer")
+        await_move(later, "later")
+        same(os.listdir(f"{A}/to/outer/point"), ["mark"], "unmounted")
+    finally:
+        for parent in ("to", "from"):
+            libc.umount(f"{A}/{parent}/outer/point".encode())
+
+
 def follows_after_stopped_raftd():
     """fused learns of the move, but gets no answer when it asks for the new path."""
     fd = open_new_directory("third")
@@ -123,6 +142,7 @@ def follows_after_stopped_raftd():
 
 # These come before LOCK is opened: a child process that closed it would wait for a stopped fused.
 follows_after_stopped_lookup_process()
+keeps_mount_while_lookup_process_is_stopped()
 follows_after_stopped_raftd()
 
 put(f"{A}/lock", b"")

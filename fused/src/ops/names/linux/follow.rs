@@ -28,10 +28,11 @@
 //!
 //! An attempt that the kernel refuses, or that raftd or the lookup process does not answer in time,
 //! is repeated for as long as the kernel has the directory.  A stale old name is dropped meanwhile,
-//! so until then getcwd(3) fails there and ".." leads to the old parent.
+//! so until then getcwd(3) fails there and ".." leads to the old parent.  With mounts below it, the
+//! name stays for the first attempts, and keeps resolving.
 //!
-//! Mounts can therefore be detached under overload, and also if programs use both paths.  Following
-//! does not protect those on a `strict` mount or a bind mount, or only in another namespace.
+//! Mounts can still be detached by a long overload, and if programs use both paths.  Following does
+//! not protect those on a `strict` mount or a bind mount, or only in another namespace.
 //!
 //! While a file stays cached after a remote change of owner, a change of its attributes can fail
 //! with EPERM through an idmapped mount.  So can a change that needs a capability, if the caller is
@@ -56,8 +57,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// so that a step that is always too slow blocks the notifier only rarely.
 const OUTAGE_DELAY: Duration = Duration::from_secs(1);
 const OUTAGE_DELAY_MAX: Duration = Duration::from_secs(64);
+/// Once the pause has grown to this, a stale name is dropped despite the mounts below it.
+const MOUNTS_DELAY_MAX: Duration = Duration::from_secs(8);
 
 /// Why an attempt to move a dentry must be repeated.  The notifier does other work meanwhile.
+#[derive(Clone, Copy)]
 enum Retry {
     /// The kernel has refused the move because a local program holds a lock, or the attempt has
     /// used up its steps.
@@ -114,22 +118,28 @@ impl Ops {
         let stale = cached().filter(|dentry| dentry.is_stale && !lost.contains(&dentry.ino));
         lost.extend(stale.map(|dentry| dentry.ino));
         let replayed = Vec::from_iter(lost.extract_if(.., |ino| self.leaves_to_replay(*ino)));
-        let is_kept = cached().is_some_and(|dentry| replayed.contains(&dentry.ino));
+        let mut is_kept = cached().is_some_and(|dentry| replayed.contains(&dentry.ino));
         let mut is_unfinished = is_kept;
         for ino in lost {
             self.begin_move(ino, parent);
-            let followed = self.follow_rename(ino, &drop_name);
-            match followed {
-                Err(Retry::Unfinished) => lock(&self.state).names.gates.moves.set_blocked(ino),
-                Ok(()) | Err(Retry::Unanswered) => self.end_move(ino),
-            }
-            if let Err(retry) = followed {
-                self.follow_later(ino, (parent, name.into()), self.next_pause(ino, retry));
-                is_unfinished = true;
-            } else {
+            let Err(retry) = self.follow_rename(ino, &drop_name) else {
                 let mut state = lock(&self.state);
                 state.names.lookup_process.retry_pauses.remove(&ino);
+                drop(state);
+                self.end_move(ino);
+                continue;
+            };
+            let pause = self.next_pause(ino, retry);
+            match retry {
+                Retry::Unfinished => lock(&self.state).names.gates.moves.set_blocked(ino),
+                Retry::Unanswered => self.end_move(ino),
             }
+            self.follow_later(ino, (parent, name.into()), pause);
+            is_unfinished = true;
+            is_kept |= pause < MOUNTS_DELAY_MAX
+                && self.can_expire()
+                && cached().is_some_and(|dentry| dentry.ino == ino)
+                && self.find_mount(ino).is_some();
         }
         // Either way the kernel first waits for running readers of the directory, so no stale
         // entry is added to its cache afterwards.

@@ -50,8 +50,10 @@ impl Ops {
     pub(in crate::ops) fn has_unmoved_mount(&self, at: Dentry) -> bool {
         let point = self.mount.point.as_os_str().as_encoded_bytes();
         let state = lock(&self.state);
-        let is_moving = state.names.gates.moves.has_pending();
-        let dir = is_moving.then(|| state.names.cached_path(point, at.parent));
+        let names = &state.names;
+        let is_moving =
+            names.gates.moves.has_pending() || !names.lookup_process.retry_pauses.is_empty();
+        let dir = is_moving.then(|| names.cached_path(point, at.parent));
         drop(state);
         dir.flatten()
             .is_some_and(|dir| self.mount_within(&join(&dir, at.name)).is_some())
