@@ -15,14 +15,17 @@
 """undisturbed.py: a change on another node leaves the mounts and working
 directories inside the tree alone.  They follow a renamed directory, and a new
 owner can use the file as soon as the change has arrived.  An open directory also
-follows a move during which the lookup process or raftd was stopped."""
+follows a move during which the lookup process or raftd was stopped, and its mounts
+outlast a move that is delayed or that the kernel refuses at first."""
 
 # setup: [ "$(uname -s)" = Linux ] || skip "needs mount namespaces"
 # cluster_up 3
 # time limit: 200
 
 import contextlib
+import errno
 import fcntl
+import mmap
 import os
 import signal
 import subprocess
@@ -34,8 +37,10 @@ from nodes import (
     RENAME_EXCHANGE,
     A,
     B,
+    C,
     check,
     eventually,
+    fails,
     libc,
     mkfile,
     nobody,
@@ -106,23 +111,63 @@ def follows_after_stopped_lookup_process():
         await_move(fd, name)
 
 
-def keeps_mount_while_lookup_process_is_stopped():
-    """The attempts are made in order, so the later move shows that the first attempt has ended."""
-    os.makedirs(f"{A}/from/outer/point")
-    same(libc.mount(b"none", f"{A}/from/outer/point".encode(), b"tmpfs", 0, None), 0)
+@contextlib.contextmanager
+def keeps_mount(name):
+    """The block must move the directory, which has a mount below it."""
+    fd = open_new_directory(name)
+    os.mkdir(f"{A}/from/{name}/point")
+    same(libc.mount(b"none", f"{A}/from/{name}/point".encode(), b"tmpfs", 0, None), 0)
     try:
-        mkfile(f"{A}/from/outer/point/mark")
-        outer, later = os.open(f"{A}/from/outer", os.O_RDONLY), open_new_directory("later")
-        with stopped(lookup_process()):
-            for name in ("outer", "later"):
-                os.rename(f"{B}/from/{name}", f"{B}/to/{name}")
-            eventually(lambda: kernel_path(later) != f"{A}/from/later", "no attempt")
-        await_move(outer, "outer")
-        await_move(later, "later")
-        same(os.listdir(f"{A}/to/outer/point"), ["mark"], "unmounted")
+        mkfile(f"{A}/from/{name}/point/mark")
+        yield
+        await_move(fd, name)
+        same(os.listdir(f"{A}/to/{name}/point"), ["mark"], "unmounted", name)
     finally:
         for parent in ("to", "from"):
-            libc.umount(f"{A}/{parent}/outer/point".encode())
+            libc.umount(f"{A}/{parent}/{name}/point".encode())
+
+
+def keeps_mount_while_lookup_process_is_stopped():
+    """The attempts are made in order, so the later move shows that the first attempt has ended."""
+    later = open_new_directory("later")
+    with keeps_mount("late"), stopped(lookup_process()):
+        for name in ("late", "later"):
+            os.rename(f"{B}/from/{name}", f"{B}/to/{name}")
+        eventually(lambda: kernel_path(later) != f"{A}/from/later", "no attempt")
+    await_move(later, "later")
+
+
+def start_blocked(call, *args):
+    thread = threading.Thread(target=call, args=args, daemon=True)
+    thread.start()
+    stat = Path(f"/proc/self/task/{thread.native_id}/stat")
+    eventually(lambda: ") D " in stat.read_text(), "not blocked", call)
+    return thread
+
+
+@contextlib.contextmanager
+def rename_mutex_held():
+    """A rename waits for the lock of its file, whose writer waits for a page of a stopped fused."""
+    for name in ("x", "y"):
+        os.mkdir(f"{A}/{name}")
+    put(f"{B}/source", b"x" * 10000)
+    with open(f"{C}/source", "rb") as source, open(f"{A}/x/file", "wb", buffering=0) as file:
+        page = mmap.mmap(source.fileno(), 0, prot=mmap.PROT_READ)
+        with stopped(*pids(3, "fused")):
+            threads = [start_blocked(file.write, page)]
+            threads.append(start_blocked(os.rename, f"{A}/x/file", f"{A}/y/file"))
+            yield
+        for thread in threads:
+            thread.join()
+        page.close()
+
+
+def keeps_mount_while_move_is_refused():
+    """fused has answered the lookup of the new name, but the dentry is still at the old one."""
+    with keeps_mount("refused"), rename_mutex_held():
+        os.rename(f"{B}/from/refused", f"{B}/to/refused")
+        fails(errno.ESTALE, os.stat, f"{A}/to/refused")
+        there(f"{A}/from/refused")
 
 
 def follows_after_stopped_raftd():
@@ -143,6 +188,7 @@ def follows_after_stopped_raftd():
 # These come before LOCK is opened: a child process that closed it would wait for a stopped fused.
 follows_after_stopped_lookup_process()
 keeps_mount_while_lookup_process_is_stopped()
+keeps_mount_while_move_is_refused()
 follows_after_stopped_raftd()
 
 put(f"{A}/lock", b"")

@@ -234,16 +234,9 @@ impl Ops {
 
 impl Replayed<'_> {
     pub fn lookup(self, at: Dentry, reply: Reply<EntryOut>) {
-        let has_mount = self.ops.has_unmoved_mount(at);
+        self.ops.restore_unmoved(at);
         let at = Place::new(at.parent, at.name);
-        let mut state = lock(&self.ops.state);
-        // Any other answer than the directory that is there would detach the mount.
-        let stand_in = if has_mount && state.entered_dir(&at).is_none() {
-            Err(REFUSED)
-        } else {
-            state.choose_stand_in(self.pid, &at)
-        };
-        drop(state);
+        let stand_in = lock(&self.ops.state).choose_stand_in(self.pid, &at);
         let (ino, ghost, is_victim) = match stand_in {
             Err(_) => return reply(Err(LOOKUP_REFUSED)),
             Ok(StandIn::Missing) => return reply(Err(Errno::ENOENT)),

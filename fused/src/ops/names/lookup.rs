@@ -91,10 +91,15 @@ impl Ops {
             tries,
             reply,
         };
+        self.restore_unmoved(at);
         let mut state = lock(&self.state);
         let is_following = state.is_lookup_process(caller.cred.uid);
         let cached = is_following.then(|| state.names.answer_for_lookup_process(at));
         drop(state);
+        if cached == Some(None) && self.end_late_revalidation(at) {
+            // After any other error, Linux would detach the mounts of the moved dentry.
+            return (lookup.reply)(Err(Errno::EINTR));
+        }
         if let Some(cached) = cached {
             return self.lookup_to_follow(lookup, cached);
         }
@@ -182,10 +187,11 @@ impl Ops {
         self.request(cred, op, move |ops, response| {
             let as_of = response.as_of();
             let found = response.result.map(attr_of);
+            let at = Dentry::new(parent, &lookup.name);
+            ops.restore_unmoved(at);
             let mut state = lock(&ops.state);
             state.note_walk_wait(pid, began);
             let is_verified = is_leased || !state.needs_lease;
-            let at = Dentry::new(parent, &lookup.name);
             let index = as_of.index;
             match &found {
                 Ok(attr) => state.names.walks.note_lookup(pid, is_verified).found = Some(attr.ino),
@@ -195,6 +201,7 @@ impl Ops {
             let has_changed = state.changes.name_changed_since(parent, at.name, index);
             let dentry = state.names.dentries.get(parent, at.name);
             let lost = cached.filter(|ino| dentry.is_none_or(|it| it.is_stale || it.ino != *ino));
+            let lost = lost.filter(|ino| !found.as_ref().is_ok_and(|attr| attr.ino == *ino));
             drop(state);
             match found {
                 _ if lookup.tries > 0 && lost.and_then(|ino| ops.find_mount(ino)).is_some() => {

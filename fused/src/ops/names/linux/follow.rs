@@ -39,7 +39,7 @@
 //! outside dfsd's PID namespace.
 
 use super::dentry_table::Name;
-use crate::ops::{Ops, Ticket};
+use crate::ops::{Dentry, Ops, Ticket};
 use crate::util::lock;
 use common::fs::{Cred, FsError, InodeNo};
 use common::lookup::{PATH_LEN_MAX, STALE};
@@ -114,15 +114,17 @@ impl Ops {
         drop_name: impl Fn(InodeNo, &[u8]),
         expire_name: impl Fn(InodeNo, &[u8]),
     ) -> bool {
+        let at = Dentry::new(parent, name);
+        self.restore_unmoved(at);
         let cached = || lock(&self.state).names.dentries.get(parent, name);
         let stale = cached().filter(|dentry| dentry.is_stale && !lost.contains(&dentry.ino));
         lost.extend(stale.map(|dentry| dentry.ino));
         let replayed = Vec::from_iter(lost.extract_if(.., |ino| self.leaves_to_replay(*ino)));
         let mut is_kept = cached().is_some_and(|dentry| replayed.contains(&dentry.ino));
-        let mut is_unfinished = is_kept;
+        let mut must_retry = false;
         for ino in lost {
             self.begin_move(ino, parent);
-            let Err(retry) = self.follow_rename(ino, &drop_name) else {
+            let Err(retry) = self.follow_rename(ino, at, &drop_name) else {
                 let mut state = lock(&self.state);
                 state.names.lookup_process.retry_pauses.remove(&ino);
                 drop(state);
@@ -135,17 +137,21 @@ impl Ops {
                 Retry::Unanswered => self.end_move(ino),
             }
             self.follow_later(ino, (parent, name.into()), pause);
-            is_unfinished = true;
+            must_retry = true;
+            self.restore_unmoved(at);
             is_kept |= pause < MOUNTS_DELAY_MAX
                 && self.can_expire()
                 && cached().is_some_and(|dentry| dentry.ino == ino)
                 && self.find_mount(ino).is_some();
         }
+        if !must_retry {
+            lock(&self.state).names.gates.lost_names.remove(at);
+        }
         // Either way the kernel first waits for running readers of the directory, so no stale
         // entry is added to its cache afterwards.
         if is_kept || !self.take_stale_name(parent, name) {
             expire_name(parent, name);
-            return is_unfinished;
+            return is_kept || must_retry;
         }
         drop_name(parent, name);
         // A lookup may have replaced the stale dentry before that, and getcwd(3) needs the new one.
@@ -170,9 +176,14 @@ impl Ops {
         }
     }
 
-    /// Moves the dentry of `ino` to its current path, if it is a directory that still has one.
-    /// `drop_name` drops a name from the kernel's cache.
-    fn follow_rename(&self, ino: InodeNo, drop_name: impl Fn(InodeNo, &[u8])) -> Result<(), Retry> {
+    /// Moves the dentry of `ino`, which has lost the name `from`, to its current path, if it is a
+    /// directory that still has one.  `drop_name` drops a name from the kernel's cache.
+    fn follow_rename(
+        &self,
+        ino: InodeNo,
+        from: Dentry,
+        drop_name: impl Fn(InodeNo, &[u8]),
+    ) -> Result<(), Retry> {
         let mut failed = Vec::new();
         for _ in 0..STEPS_MAX {
             let Some(path) = self.current_path(ino)? else {
@@ -184,7 +195,9 @@ impl Ops {
                 continue;
             }
             // Even if the table has the path: the lookup that recorded it may have failed.
-            match self.look_up(&path) {
+            let looked_up = self.look_up(&path);
+            self.restore_unmoved(from);
+            match looked_up {
                 // The end of this attempt would drop the old name, and so detach the mounts.
                 Err(Retry::Unfinished) if self.find_mount(ino).is_some() => {
                     lock(&self.state).names.gates.moves.set_blocked(ino);
@@ -202,18 +215,6 @@ impl Ops {
             return Ok(());
         }
         Err(Retry::Unfinished)
-    }
-
-    /// Finds a mount at or below the directory `ino`, in the mount namespace of dfsd.
-    pub(in crate::ops) fn find_mount(&self, ino: InodeNo) -> Option<Vec<u8>> {
-        lock(&self.state).inodes.is_dir(ino).then_some(())?;
-        self.find_mount_on(ino)
-    }
-
-    /// Like `find_mount`, for an inode of any type.
-    pub(in crate::ops) fn find_mount_on(&self, ino: InodeNo) -> Option<Vec<u8>> {
-        let dir = self.cached_path(self.mount.point.as_os_str().as_encoded_bytes(), ino)?;
-        self.mount_within(&dir)
     }
 
     /// If there are mounts at or below directory `ino`, stops the lookups of its old name before it
@@ -258,6 +259,8 @@ impl Ops {
             state.names.lookup_process.retries.remove(&ino);
             if !state.inodes.is_known(ino) {
                 state.names.lookup_process.retry_pauses.remove(&ino);
+                let at = Dentry::new(name.0, &name.1);
+                state.names.gates.lost_names.remove(at);
                 drop(state);
                 return ops.end_move(ino);
             }
@@ -388,11 +391,7 @@ impl Ops {
     /// Has the lookup process look `ino` up by the path at which the kernel has last found it.
     /// An unknown path is ignored.
     fn look_up_cached(&self, ino: InodeNo) -> Result<(), Retry> {
-        let path = self.cached_path(b".", ino);
+        let path = lock(&self.state).names.cached_path(b".", ino);
         path.map_or(Ok(()), |path| self.look_up(&path))
-    }
-
-    fn cached_path(&self, root: &[u8], ino: InodeNo) -> Option<Vec<u8>> {
-        lock(&self.state).names.cached_path(root, ino)
     }
 }

@@ -20,6 +20,7 @@
 //! | `gate`, `gate_table`, `recall` | long TTLs, and how they are taken back      |
 //! | `follow`                       | moved directories and changed owners        |
 //! | `moves`                        | the locks that moving a directory needs     |
+//! | `mounts`                       | the mounts below such a directory           |
 //! | `replay`                       | the same names, for `events yes`            |
 
 mod dentries;
@@ -27,6 +28,7 @@ pub(super) mod dentry_table;
 pub(super) mod follow;
 pub(super) mod gate;
 mod gate_table;
+mod mounts;
 mod moves;
 pub(in crate::ops) mod recall;
 mod replay;

@@ -118,10 +118,6 @@ impl Moves {
         self.retrying.insert(thread);
     }
 
-    pub(super) fn has_pending(&self) -> bool {
-        !self.pending.is_empty()
-    }
-
     pub(super) fn has_blocked(&self) -> bool {
         self.pending.values().any(|it| it.is_blocked)
     }

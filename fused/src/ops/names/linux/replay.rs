@@ -15,10 +15,8 @@
 //! What the replay of events (ops/events) needs of the kernel's names.
 
 use super::dentry_table::CachedDentry;
-use super::follow::join;
 use crate::ops::names::Names;
 use crate::ops::{Dentry, Ops, State, Ticket};
-use crate::util::lock;
 use common::fs::InodeNo;
 use std::time::Instant;
 
@@ -45,20 +43,6 @@ impl Names {
 }
 
 impl Ops {
-    /// Whether the kernel has mounts at or below `at` while a directory is being moved.  The table
-    /// of dentries cannot tell, because the kernel may refuse a move after the reply.
-    pub(in crate::ops) fn has_unmoved_mount(&self, at: Dentry) -> bool {
-        let point = self.mount.point.as_os_str().as_encoded_bytes();
-        let state = lock(&self.state);
-        let names = &state.names;
-        let is_moving =
-            names.gates.moves.has_pending() || !names.lookup_process.retry_pauses.is_empty();
-        let dir = is_moving.then(|| names.cached_path(point, at.parent));
-        drop(state);
-        dir.flatten()
-            .is_some_and(|dir| self.mount_within(&join(&dir, at.name)).is_some())
-    }
-
     /// Records that a replay has put the directory `ino` where it belongs.
     pub(in crate::ops) fn settle_replayed_move(&self, state: &mut State, ino: InodeNo) {
         let names = &mut state.names;
