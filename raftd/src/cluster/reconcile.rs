@@ -70,7 +70,8 @@ pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
             last_leader = Instant::now();
         }
         if !consensus.raft.is_leader() {
-            if let Err(e) = introduce_replaced(&consensus, my_addr).await {
+            let reported = replace::report_lost_logs(&consensus).await;
+            if let Err(e) = introduce_replaced(&consensus, my_addr).await.and(reported) {
                 log_debug!("members: {e}");
             }
             continue;
@@ -181,10 +182,7 @@ async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), 
     if let Some(lost) = consensus.store.lost_peers() {
         return commit_recovery(consensus, &lost).await;
     }
-    for (node, store) in replace::lost_logs(consensus) {
-        let step = ReplaceStep::Leaving;
-        commit(consensus, Op::ReplaceStore { node, store, step }).await?;
-    }
+    replace::report_lost_logs(consensus).await?;
     let replaced = replace::unfinished(consensus);
     // An error for one node must not delay the other nodes.
     let mut done = rekey::commit_new_keys(consensus).await;

@@ -56,6 +56,18 @@ pub fn lost_logs(consensus: &Consensus) -> Vec<(NodeId, u64)> {
     nodes.into_iter().filter_map(store).collect()
 }
 
+/// Begins the replacement of each peer that has reported the loss of its log to this node.  Followers
+/// do so too, because such a peer cannot connect to a leader that has joined in its absence.
+pub async fn report_lost_logs(consensus: &Consensus) -> Result<(), String> {
+    for (node, store) in lost_logs(consensus) {
+        if unfinished(consensus).iter().all(|(lost, _)| *lost != store) {
+            let step = ReplaceStep::Leaving;
+            commit(consensus, Op::ReplaceStore { node, store, step }).await?;
+        }
+    }
+    Ok(())
+}
+
 /// On the leader: takes the next step in replacing the lost data directory `store` of `node`: out
 /// of Raft (Leaving), back as a learner and promoted (Joining), done (Member), cancelled (Alive).
 pub async fn advance(

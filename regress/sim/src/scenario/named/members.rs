@@ -37,6 +37,7 @@ use std::time::Duration;
 pub const SCENARIOS: &[Scenario] = scenarios![
     token_of_lagging_node,
     unknown_leader,
+    lost_log_and_unknown_leader,
     removal_after_return,
     missed_joins,
     missed_turnover,
@@ -76,14 +77,27 @@ fn token_of_lagging_node() {
 
 /// A node returns to a leader that has joined in its absence, while its last leader is still up.
 fn unknown_leader() {
+    return_to_unknown_leader(0);
+}
+
+/// Such a node has also lost its log, which it can report only to the followers.
+fn lost_log_and_unknown_leader() {
+    return_to_unknown_leader(20);
+}
+
+fn return_to_unknown_leader(flipped_bits: usize) {
     let cluster = Cluster::form(Layout::static_peers(3));
     let old = cluster.node(cluster.leader());
-    let absence = cluster.inject(Down(old.index() % 3 + 1, Stop));
+    let absent = old.index() % 3 + 1;
+    let absence = cluster.inject(Down(absent, Stop));
     let new = cluster.add_host(Voter);
     cluster.join(&new, Voter, &old);
     cluster.retry("transfer", || {
         old.command(CtlReq::Transfer(Some(new.state().id)))
     });
+    for _ in 0..flipped_bits {
+        cluster.inject(FlipBit(absent, Area::Log));
+    }
     cluster.heal(absence);
     cluster.expect_liveness();
     cluster.finish();
