@@ -128,7 +128,8 @@ pub struct OpenedSnapshot {
     pub root: InodeNo,
 }
 
-/// How long a dfsctl that has finished waits for the removal of its pins, which goes on without it.
+/// How long the connection of a finished dfsctl stays open for the removal of its pins.  After that,
+/// raftd removes them in the background.
 pub const UNPIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A request of the backup commands of dfsctl.  Those that change something are answered with Done.

@@ -17,7 +17,7 @@
 
 use super::pending::Processes;
 use serde::{Deserialize, Serialize};
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 /// The promise, not one of pledge(2), that this module needs.
@@ -94,8 +94,12 @@ impl Holder {
 
 /// Whether `inode`, the number of a pidfd, is known to identify one process.
 fn is_unique(inode: Option<u64>) -> bool {
-    static OWN: LazyLock<Option<u64>> = LazyLock::new(|| pidfd_inode(std::process::id()));
-    inode.zip(*OWN).is_some_and(|(inode, own)| inode != own)
+    static OWN: OnceLock<u64> = OnceLock::new();
+    let own = OWN.get().copied().or_else(|| {
+        let own = pidfd_inode(std::process::id())?;
+        Some(*OWN.get_or_init(|| own))
+    });
+    inode.zip(own).is_some_and(|(inode, own)| inode != own)
 }
 
 /// The ID of the process of `thread`, which outlasts the thread's own.  Returns `thread` itself if

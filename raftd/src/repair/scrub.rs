@@ -45,7 +45,9 @@ const RETRY: Duration = Duration::from_secs(1);
 const IDLE: Duration = Duration::from_secs(10);
 /// Inodes that are listed at a time.
 const INODES: usize = 64;
-/// The shortest pause.  A timer rounds up to milliseconds, which is longer than a small file takes.
+/// What listing one of them counts against the rate.
+const INODE_BYTES: u64 = 256;
+/// The shortest pause.  A timer rounds up to a millisecond, and a small file is read in less.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const TIME_SLICE: Duration = Duration::from_millis(1);
 /// The approximate size of the checksums of one extent.
@@ -189,7 +191,8 @@ impl Scrub<'_> {
         }
         let started = Instant::now();
         let listed = block_in_place(|| file::list(&store.meta().read(), first, INODES));
-        self.throttle.after_read(0, started).await;
+        let bytes = INODES as u64 * INODE_BYTES;
+        self.throttle.pause_for(bytes, started).await;
         let Ok(page) = listed else {
             // Skip the damaged records; `scrub_metadata` deals with them.
             let next = first.0.checked_add(INODES as u64)?;
@@ -350,12 +353,17 @@ impl<'a> Throttle<'a> {
         Throttle { conf, owed }
     }
 
-    /// Counts `bytes_read`, and pauses if that is due.  Outside the configured hours, it first waits
-    /// for them.
+    /// Like `pause_for`, and counts the bytes as scrubbed.
     async fn after_read(&mut self, bytes_read: u64, started: Instant) {
         SCRUB_BYTES.add(bytes_read);
+        self.pause_for(bytes_read, started).await;
+    }
+
+    /// Pauses, if that is due after `bytes` were read since `started`.  Outside the configured hours,
+    /// it first waits for them.
+    async fn pause_for(&mut self, bytes: u64, started: Instant) {
         let took = started.elapsed();
-        let allowed = bytes_read as f64 / wait_for_schedule(self.conf).await as f64;
+        let allowed = bytes as f64 / wait_for_schedule(self.conf).await as f64;
         self.owed += Duration::from_secs_f64(allowed).max(2 * took) - took;
         if self.owed >= PAUSE_MIN {
             sleep(std::mem::take(&mut self.owed)).await;

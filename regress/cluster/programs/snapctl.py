@@ -23,7 +23,7 @@ import time
 
 from advice import advice, fill, healthy, refusal, remedy
 from lockers import BIN, ctl, dfsctl, die, leader
-from nodes import CLUSTER, MOUNTS, A, B, Filler, answered, check, eventually, put, same
+from nodes import CLUSTER, MOUNTS, A, B, Filler, answered, check, eventually, get, put, same
 
 MB = 1 << 20
 
@@ -186,7 +186,8 @@ for period in "1s", "1m", "1h", "1w":
     run(1, "snapshot", "every", period, "keep", 0)
 near = leader()
 far = near % 3 + 1
-ctl("far", "100", far)
+if b"net=netns" in get(f"{CLUSTER}/cluster"):
+    ctl("far", "100", far)
 READERS = (
     (0, "export", "-f", "{}", "/b"),
     (1, "export", "-f", "{}", "/missing"),

@@ -167,7 +167,9 @@ def keeps_mount_while_move_is_refused():
     with keeps_mount("refused"), rename_mutex_held():
         os.rename(f"{B}/from/refused", f"{B}/to/refused")
         fails(errno.ESTALE, os.stat, f"{A}/to/refused")
-        there(f"{A}/from/refused")
+        # Whether these succeed depends on the time that has passed.
+        for _ in range(2):
+            there(f"{A}/from/refused")
 
 
 def follows_after_stopped_raftd():

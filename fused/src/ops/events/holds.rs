@@ -221,7 +221,7 @@ impl Ops {
 
     /// Whether the dentry of the renamed directory `ino` is left to a replay, which queues its
     /// invalidation again.  Not with mounts below it, which make its old name resolve meanwhile.
-    /// Nor after a lookup of its new name, because the kernel may have made that move.
+    /// Nor after a lookup of its new name, which may have moved the dentry before the replay can.
     pub(in crate::ops) fn leaves_to_replay(&self, ino: InodeNo) -> bool {
         if !self.mount.events || !lock(&self.state).events.holds.is_moving(ino) {
             return false;

@@ -97,8 +97,8 @@ impl Ops {
         state.locks.owners.add_holder(ino, owner, holder, exists);
     }
 
-    /// Completes the origin of `fh`, if `caller` of process `holder` has been granted the first lock
-    /// through it.
+    /// Completes the origin of `fh`, if `caller`, a thread of `holder`, has been granted the first
+    /// lock through it.
     pub(super) fn note_first_lock(&self, fh: Fh, caller: Caller, holder: Holder) {
         let mut origin = lock(&self.state).handles.origin(fh);
         if origin.first_lock.is_some() {

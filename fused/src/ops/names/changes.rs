@@ -107,7 +107,7 @@ impl Ops {
         if let Some(dir) = lost.filter(|ino| state.inodes.is_dir(*ino)) {
             state.names.gates.moves.note_lost_name(dir, parent);
             let at = Dentry::new(parent, name);
-            state.names.gates.lost_names.insert(at, dir);
+            state.names.gates.renamed.insert(at, dir);
         }
         let dentries = &mut state.names.dentries;
         let is_older = dentries.get(parent, name).is_some_and(|d| d.index < index);

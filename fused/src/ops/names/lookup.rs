@@ -116,7 +116,9 @@ impl Ops {
     /// read lease, and otherwise asks raftd.
     fn begin_lookup(&self, lookup: Lookup) {
         let mut state = lock(&self.state);
-        let is_missing = self.is_missing(&mut state, lookup.parent, &lookup.name);
+        // A name that the kernel still has may have mounts below it.
+        let is_cached = state.names.target(lookup.parent, &lookup.name).is_some();
+        let is_missing = !is_cached && self.is_missing(&mut state, lookup.parent, &lookup.name);
         let needs_lease = state.needs_lease;
         drop(state);
         match check_name(&lookup.name) {
@@ -200,6 +202,7 @@ impl Ops {
             }
             let has_changed = state.changes.name_changed_since(parent, at.name, index);
             let dentry = state.names.dentries.get(parent, at.name);
+            let cached = cached.or(dentry.filter(|it| it.is_stale).map(|it| it.ino));
             let lost = cached.filter(|ino| dentry.is_none_or(|it| it.is_stale || it.ino != *ino));
             let lost = lost.filter(|ino| !found.as_ref().is_ok_and(|attr| attr.ino == *ino));
             drop(state);

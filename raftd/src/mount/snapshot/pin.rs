@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The snapshots that a dfsctl opens.  They are pinned until its connection closes.
+//! The snapshots that a dfsctl opens.  They are pinned until it stops sending.
 
 use super::reader::read_error;
 use crate::env::clock::{Instant, timeout};
@@ -148,7 +148,8 @@ impl Client {
     }
 
     /// Task: removes the pins of a dfsctl that has finished sending, and then closes its connection.
-    /// dfsctl waits for that, so that the next command of a script can drop the snapshot.
+    /// dfsctl waits for that, so that the next command of a script can drop the snapshot.  The
+    /// wait ends early after `UNPIN_TIMEOUT`, and without a quorum.
     pub(in crate::mount) async fn unpin_and_shut_down(self: Arc<Self>) {
         let id = self.id.0;
         let unpinned = spawn(self.mounts.clone().unpin_snapshots(id..id + 1));

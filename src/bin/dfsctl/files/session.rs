@@ -56,12 +56,12 @@ pub struct Session {
     early: HashMap<ReqId, Answer>,
     /// Requests whose results are to be dropped when they arrive.
     discarded: HashSet<ReqId>,
-    /// It has asked for a snapshot, which stays pinned until the session ends.
+    /// This session has asked for a snapshot, which stays pinned until its end.
     has_pins: bool,
 }
 
 impl Drop for Session {
-    /// Waits until raftd has removed the session's pins, after which it closes the socket.
+    /// Waits for raftd to close the socket, which it does after removing the session's pins.
     fn drop(&mut self) {
         if self.has_pins && self.writer.shutdown_sending().is_ok() {
             while receive(&mut self.reader, UNPIN_TIMEOUT).is_ok() {}

@@ -49,8 +49,11 @@ impl Ops {
         let dir = state.inodes.kernel_cache(parent);
         let may_be_revoked = dir.is_some_and(|dir| !dir.old_access().is_empty());
         let could_block_gate = state.names.gates.is_enabled() && !state.is_within_reach(parent);
-        let may_cache =
-            state.may_cache_names(parent) && !state.events.forbids_name_ttl(at, attr.ino);
+        // The table may be set back to its old name, which a further LOOKUP must correct (mounts.rs).
+        let is_moving = attr.is_dir() && state.names.gates.renamed.contains(attr.ino);
+        let may_cache = state.may_cache_names(parent)
+            && !is_moving
+            && !state.events.forbids_name_ttl(at, attr.ino);
         let ttl = if changed || may_be_revoked || could_block_gate || !may_cache {
             Ttl::ZERO
         } else if state.needs_lease {

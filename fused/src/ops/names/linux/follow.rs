@@ -29,7 +29,7 @@
 //! An attempt that the kernel refuses, or that raftd or the lookup process does not answer in time,
 //! is repeated for as long as the kernel has the directory.  A stale old name is dropped meanwhile,
 //! so until then getcwd(3) fails there and ".." leads to the old parent.  With mounts below it, the
-//! name stays for the first attempts, and keeps resolving.
+//! name stays for some seconds instead, and keeps resolving (mounts.rs).
 //!
 //! Mounts can still be detached by a long overload, and if programs use both paths.  Following does
 //! not protect those on a `strict` mount or a bind mount, or only in another namespace.
@@ -39,6 +39,7 @@
 //! outside dfsd's PID namespace.
 
 use super::dentry_table::Name;
+use crate::ops::names::Names;
 use crate::ops::{Dentry, Ops, Ticket};
 use crate::util::lock;
 use common::fs::{Cred, FsError, InodeNo};
@@ -57,11 +58,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// so that a step that is always too slow blocks the notifier only rarely.
 const OUTAGE_DELAY: Duration = Duration::from_secs(1);
 const OUTAGE_DELAY_MAX: Duration = Duration::from_secs(64);
-/// Once the pause has grown to this, a stale name is dropped despite the mounts below it.
-const MOUNTS_DELAY_MAX: Duration = Duration::from_secs(8);
 
 /// Why an attempt to move a dentry must be repeated.  The notifier does other work meanwhile.
-#[derive(Clone, Copy)]
 enum Retry {
     /// The kernel has refused the move because a local program holds a lock, or the attempt has
     /// used up its steps.
@@ -102,6 +100,14 @@ enum Walked {
     },
 }
 
+impl Names {
+    /// Forgets the attempts to follow `dir`, which has been moved or needs no move.
+    fn end_attempts(&mut self, dir: InodeNo) {
+        self.lookup_process.retry_pauses.remove(&dir);
+        self.gates.renamed.remove(dir);
+    }
+}
+
 impl Ops {
     /// Brings the kernel's `name` up to date.  The directories that have `lost` it are moved.  Then
     /// it is dropped if it is stale, and otherwise only expires, which keeps the mounts below it.
@@ -120,33 +126,26 @@ impl Ops {
         let stale = cached().filter(|dentry| dentry.is_stale && !lost.contains(&dentry.ino));
         lost.extend(stale.map(|dentry| dentry.ino));
         let replayed = Vec::from_iter(lost.extract_if(.., |ino| self.leaves_to_replay(*ino)));
-        let mut is_kept = cached().is_some_and(|dentry| replayed.contains(&dentry.ino));
+        let is_replayed = cached().is_some_and(|dentry| replayed.contains(&dentry.ino));
+        for ino in replayed {
+            lock(&self.state).names.gates.renamed.remove(ino);
+        }
         let mut must_retry = false;
         for ino in lost {
             self.begin_move(ino, parent);
-            let Err(retry) = self.follow_rename(ino, at, &drop_name) else {
-                let mut state = lock(&self.state);
-                state.names.lookup_process.retry_pauses.remove(&ino);
-                drop(state);
-                self.end_move(ino);
-                continue;
-            };
-            let pause = self.next_pause(ino, retry);
-            match retry {
-                Retry::Unfinished => lock(&self.state).names.gates.moves.set_blocked(ino),
-                Retry::Unanswered => self.end_move(ino),
+            let followed = self.follow_rename(ino, &drop_name);
+            match followed {
+                Err(Retry::Unfinished) => lock(&self.state).names.gates.moves.set_blocked(ino),
+                Ok(()) | Err(Retry::Unanswered) => self.end_move(ino),
             }
-            self.follow_later(ino, (parent, name.into()), pause);
-            must_retry = true;
-            self.restore_unmoved(at);
-            is_kept |= pause < MOUNTS_DELAY_MAX
-                && self.can_expire()
-                && cached().is_some_and(|dentry| dentry.ino == ino)
-                && self.find_mount(ino).is_some();
+            if let Err(retry) = followed {
+                self.follow_later(ino, (parent, name.into()), self.next_pause(ino, retry));
+                must_retry = true;
+            } else {
+                lock(&self.state).names.end_attempts(ino);
+            }
         }
-        if !must_retry {
-            lock(&self.state).names.gates.lost_names.remove(at);
-        }
+        let is_kept = is_replayed || must_retry && self.must_keep_for_mounts(at);
         // Either way the kernel first waits for running readers of the directory, so no stale
         // entry is added to its cache afterwards.
         if is_kept || !self.take_stale_name(parent, name) {
@@ -176,14 +175,9 @@ impl Ops {
         }
     }
 
-    /// Moves the dentry of `ino`, which has lost the name `from`, to its current path, if it is a
-    /// directory that still has one.  `drop_name` drops a name from the kernel's cache.
-    fn follow_rename(
-        &self,
-        ino: InodeNo,
-        from: Dentry,
-        drop_name: impl Fn(InodeNo, &[u8]),
-    ) -> Result<(), Retry> {
+    /// Moves the dentry of `ino` to its current path, if it is a directory that still has one.
+    /// `drop_name` drops a name from the kernel's cache.
+    fn follow_rename(&self, ino: InodeNo, drop_name: impl Fn(InodeNo, &[u8])) -> Result<(), Retry> {
         let mut failed = Vec::new();
         for _ in 0..STEPS_MAX {
             let Some(path) = self.current_path(ino)? else {
@@ -195,16 +189,7 @@ impl Ops {
                 continue;
             }
             // Even if the table has the path: the lookup that recorded it may have failed.
-            let looked_up = self.look_up(&path);
-            self.restore_unmoved(from);
-            match looked_up {
-                // The end of this attempt would drop the old name, and so detach the mounts.
-                Err(Retry::Unfinished) if self.find_mount(ino).is_some() => {
-                    lock(&self.state).names.gates.moves.set_blocked(ino);
-                    continue;
-                }
-                result => result?,
-            }
+            self.look_up(&path)?;
             if matches!(self.walk_cached(&path), Walked::To(found) if found == ino) {
                 return Ok(());
             }
@@ -258,9 +243,7 @@ impl Ops {
             let mut state = lock(&ops.state);
             state.names.lookup_process.retries.remove(&ino);
             if !state.inodes.is_known(ino) {
-                state.names.lookup_process.retry_pauses.remove(&ino);
-                let at = Dentry::new(name.0, &name.1);
-                state.names.gates.lost_names.remove(at);
+                state.names.end_attempts(ino);
                 drop(state);
                 return ops.end_move(ino);
             }

@@ -39,7 +39,7 @@
 
 use super::dentry_table::Name;
 use super::gate_table::{GateTable, NameTtl};
-use super::mounts::LostNames;
+use super::mounts::RenamedDirs;
 use super::moves::Moves;
 use crate::ops::{Caller, Dentry, OnResume, Ops, State, Ticket};
 use crate::state::TTL;
@@ -84,7 +84,7 @@ pub struct Gates {
     pub(in crate::ops::names) names: GateTable,
     /// The moved directories, for which restarted calls wait at a gate.
     pub(in crate::ops::names) moves: Moves,
-    pub(in crate::ops::names) lost_names: LostNames,
+    pub(in crate::ops::names) renamed: RenamedDirs,
     /// Files whose old attributes the kernel may have, until their queued invalidation.  True after
     /// one invalidation, which may predate the change, has ended.
     stale_files: HashMap<InodeNo, bool>,

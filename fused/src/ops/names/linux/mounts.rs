@@ -15,8 +15,9 @@
 //! Finds the mounts below a directory, which Linux detaches if a lookup of its dentry fails.
 //!
 //! The table of dentries gets a moved directory's new name with the reply to its lookup, but the
-//! kernel may then refuse the move (follow.rs).  A lookup of the old name would reach that dentry.
-//! So while a directory is being followed, the kernel's mount table corrects the table of dentries.
+//! kernel may then refuse the move (follow.rs).  fused would fail a lookup of the old name, under
+//! which the kernel still has the directory and its mounts.  So while a directory is being followed,
+//! the kernel's mount table corrects the table of dentries.
 
 use super::dentry_table::{CachedDentry, Name};
 use super::follow::join;
@@ -24,32 +25,45 @@ use crate::ops::{Dentry, Ops, State};
 use crate::util::lock;
 use common::fs::InodeNo;
 use std::collections::HashMap;
+use std::time::{Duration, Instant};
 
-/// The names that other mounts have taken from directories, until those have been followed.
+/// How long an old name may keep resolving for the sake of the mounts below it.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// The directories that have yet to be followed after a remote rename, by their old names.
 #[derive(Default)]
-pub struct LostNames(HashMap<Name, InodeNo>);
+pub struct RenamedDirs(HashMap<Name, (InodeNo, Instant)>);
 
-impl LostNames {
+impl RenamedDirs {
     /// If several directories lose a name in turn, the kernel has the first one there.
-    pub(in crate::ops::names) fn insert(&mut self, at: Dentry, dir: InodeNo) {
-        self.0.entry((at.parent, at.name.into())).or_insert(dir);
+    pub(in crate::ops::names) fn insert(&mut self, from: Dentry, dir: InodeNo) {
+        if self.get(from).is_none() {
+            let name = (from.parent, from.name.into());
+            self.0.insert(name, (dir, Instant::now()));
+        }
     }
 
-    pub(super) fn remove(&mut self, at: Dentry) {
-        self.0.remove(&(at.parent, at.name.into()));
+    pub(super) fn remove(&mut self, dir: InodeNo) {
+        self.0.retain(|_, (ino, _)| *ino != dir);
     }
 
-    fn get(&self, at: Dentry) -> Option<InodeNo> {
+    pub(super) fn contains(&self, dir: InodeNo) -> bool {
+        self.0.values().any(|(ino, _)| *ino == dir)
+    }
+
+    /// The directory that has lost the name `from`, unless `PATIENCE` has passed since.
+    fn get(&self, from: Dentry) -> Option<InodeNo> {
         // This spares most lookups a copy of their name.
         (!self.0.is_empty()).then_some(())?;
-        self.0.get(&(at.parent, at.name.into())).copied()
+        let (dir, since) = self.0.get(&(from.parent, from.name.into()))?;
+        (since.elapsed() < PATIENCE).then_some(*dir)
     }
 }
 
 impl State {
     /// The directory that has lost the name `at`, if the table of dentries has it elsewhere already.
     fn departed_dir(&self, at: Dentry) -> Option<InodeNo> {
-        let dir = self.names.gates.lost_names.get(at)?;
+        let dir = self.names.gates.renamed.get(at)?;
         let is_vacant = self.names.target(at.parent, at.name).is_none();
         (is_vacant && self.inodes.is_known(dir)).then_some(dir)
     }
@@ -91,6 +105,16 @@ impl Ops {
             };
             state.names.dentries.place(at.parent, at.name, dentry);
         }
+    }
+
+    /// Whether the stale name `at` must stay for now, because its directory has mounts below it.
+    pub(super) fn must_keep_for_mounts(&self, at: Dentry) -> bool {
+        self.restore_unmoved(at);
+        let state = lock(&self.state);
+        let dir = state.names.gates.renamed.get(at);
+        let dir = dir.filter(|dir| state.names.target(at.parent, at.name) == Some(*dir));
+        drop(state);
+        dir.and_then(|dir| self.find_mount(dir)).is_some()
     }
 
     /// Ends the lookup process's revalidation of `at` (gate.rs), if the kernel has moved that dentry
