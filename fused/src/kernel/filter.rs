@@ -16,6 +16,7 @@
 //!
 //! fuser sees only `Filter`, and each of its methods that takes a caller comes from one macro, which
 //! tests that caller first.  A request that is missing here reaches nobody, and fails with ENOSYS.
+//! Only GETXATTR is passed on for that process too, since it changes nothing.
 //! The same table says which requests a writer announces to the watchers on other mounts.
 
 use super::convert::{attr_reply, dentry, empty_reply, entry_reply, inode, open_reply};

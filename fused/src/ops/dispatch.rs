@@ -251,6 +251,9 @@ impl Ops {
         state.attrs.barriers.is_cut_off = false;
         drop(state);
         self.end_lease_waits();
+        if quorum {
+            self.announce_postponed_closes();
+        }
         let what = if quorum { "quorum" } else { "no quorum" };
         log_debug!("mount {}: {what}", self.mount.point.display());
     }

@@ -24,6 +24,7 @@ import contextlib
 import ctypes
 import errno
 import faulthandler
+import fcntl
 import itertools
 import mmap
 import os
@@ -52,7 +53,17 @@ from nodes import (
     retrying,
     same,
 )
-from restarts import Worker, ctl, kill_fused, kill_raftd, make_leader, pids, restart, resync
+from restarts import (
+    Worker,
+    ctl,
+    kill_fused,
+    kill_raftd,
+    logged,
+    make_leader,
+    pids,
+    restart,
+    resync,
+)
 from watchers import (
     MARKER,
     SENTINELS,
@@ -327,8 +338,9 @@ def growing_mapping(during_first_half=contextlib.nullcontext):
             end = time.monotonic() + LIMIT if size > before else end
             check(time.monotonic() < end, "does not grow", size)
 
-    put(f"{A}/{top}/file", part)
+    put(f"{A}/{top}/file", 2 * part)
     with Watch(top, ".", "file"):
+        os.truncate(f"{A}/{top}/file", len(part))
         processes(2, lambda n: (grow, load)[n]() is None)
 
 
@@ -442,6 +454,36 @@ def closes_while_writer_restarts():
         same(restarting.wait(), 0)
         watch.wait(lambda: all(watch.count("CLOSE_WRITE", name) for name in names), "no close")
     ctl("wait", 3)
+
+
+def close_without_quorum():
+    top = new_directory()
+    with open(f"{C}/{top}/file", "wb", buffering=0) as file:
+        file.write(b"whole")
+        os.fsync(file.fileno())
+        settle()
+        with Watch(top, ".") as watch:
+            before = logged(3, ": no quorum")
+            ctl("cut", 3)
+            eventually(lambda: logged(3, ": no quorum") > before, "keeps its quorum")
+            file.close()
+            ctl("heal")
+            watch.expect(". CLOSE_WRITE file")
+    ctl("wait", 3)
+
+
+def leased_file():
+    """A lease makes the open of the replay fail.  The file's own watcher must still be woken."""
+    top = new_directory()
+    put(f"{A}/{top}/file", b"data")
+    settle()
+    signal.signal(signal.SIGIO, signal.SIG_IGN)
+    with open(f"{B}/{top}/file", "rb") as file, Watch(top, "file") as watch:
+        fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+        before = losses()
+        os.close(os.open(f"{A}/{top}/file", os.O_WRONLY))
+        watch.wait(lambda: watch.count("ATTRIB"), "not woken")
+        eventually(lambda: losses() > before, "no loss is counted")
 
 
 def kill_events_process():
@@ -568,6 +610,8 @@ for number, is_first in itertools.product(range(len(OVERTAKEN)), (True, False)):
     unless_lost(overtaken, number, is_first)
 unless_lost(partition)
 closes_while_writer_restarts()
+unless_lost(close_without_quorum)
+leased_file()
 full_queue()
 survives(kill_events_process, while_blocked)
 

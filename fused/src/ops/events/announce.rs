@@ -36,8 +36,16 @@ pub(super) struct Announced {
     names: HashMap<InodeNo, (Place, Instant)>,
     /// raftd has resumed the connection, and so has said whether there are watchers.
     is_resumed: bool,
-    /// The closes before that, up to `INODES_MAX`.
+    /// The closes that wait for that, or for a quorum, up to `INODES_MAX`.
     closes: Vec<(InodeNo, Option<Place>)>,
+}
+
+impl Announced {
+    fn postpone_close(&mut self, ino: InodeNo, at: Option<Place>) {
+        if self.closes.len() < INODES_MAX {
+            self.closes.push((ino, at));
+        }
+    }
 }
 
 impl State {
@@ -95,11 +103,10 @@ impl Ops {
             return;
         };
         let at = state.place_for_announcement(ino);
-        let closes = &mut state.events.announced.closes;
         if is_resumed {
             self.announce_after_writes(state, ino, at);
-        } else if closes.len() < INODES_MAX {
-            closes.push((ino, at));
+        } else {
+            state.events.announced.postpone_close(ino, at);
         }
     }
 
@@ -111,8 +118,16 @@ impl Ops {
 
     /// Handles Resumed: announces the closes since the connection began.
     pub(in crate::ops) fn resume_announcements(&self) {
+        lock(&self.state).events.announced.is_resumed = true;
+        self.announce_postponed_closes();
+    }
+
+    /// Call this when the node has regained its quorum.
+    pub(in crate::ops) fn announce_postponed_closes(&self) {
         let mut state = lock(&self.state);
-        state.events.announced.is_resumed = true;
+        if !state.events.announced.is_resumed {
+            return;
+        }
         let closes = std::mem::take(&mut state.events.announced.closes);
         drop(state);
         for (ino, at) in closes.into_iter().filter(|_| self.events.is_wanted()) {
@@ -129,10 +144,13 @@ impl Ops {
     }
 
     fn announce(&self, ino: InodeNo, at: Option<Place>, is_closed: bool) {
-        self.request(
-            Cred::default(),
-            FsOp::Announce { ino, at, is_closed },
-            |_, _| (),
-        );
+        let close = is_closed.then(|| at.clone());
+        let op = FsOp::Announce { ino, at, is_closed };
+        self.request(Cred::default(), op, move |ops, response| {
+            let mut state = lock(&ops.state);
+            if let Some(at) = close.filter(|_| response.result.is_err() && !state.quorum) {
+                state.events.announced.postpone_close(ino, at);
+            }
+        });
     }
 }

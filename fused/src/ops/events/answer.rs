@@ -15,7 +15,7 @@
 //! Answers the requests of the events process.  Nothing here sends a mutation to raftd.
 //!
 //! Attributes come from this node's state and get no TTL.  So the process needs neither a lease nor
-//! a gate, and waits a second at most for raftd while it has a directory locked.  The path by which it
+//! a gate, and waits a second at most for them while it has a directory locked.  The path by which it
 //! reaches a directory may be stale, which is harmless: each request is checked against the plan.
 
 use super::ghost::{ghost_attr, is_ghost};
@@ -151,14 +151,12 @@ impl State {
             return self.prepare_replay_attr(ino, None, false);
         };
         let inode = self.inodes.get(ino)?;
+        if attr.is_file() && !inode.is_newest(index) {
+            attr.size = attr.size.max(inode.size);
+        }
         if attr.is_file() && !inode.kernel_cache.may_be_too_long() {
-            let shown = if inode.is_newest(index) {
-                0
-            } else {
-                inode.size
-            };
             let pushed = Some(inode.kernel_cache.least_size()).filter(|size| *size < u64::MAX);
-            attr.size = attr.size.max(shown).max(pushed.unwrap_or(0));
+            attr.size = attr.size.max(pushed.unwrap_or(0));
         }
         attr.nlink = attr.nlink.max(1);
         inode.kernel_cache.note_local_change(Instant::now());

@@ -13,7 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! What other programs, and the notifier of names, must leave to a replay (rules 3 to 5 in mod.rs).
-//! Each wait ends after `PATIENCE`, and none begins for a directory while the events lag.
+//! Each wait for a replay ends after `PATIENCE`, and none begins for a directory while the events lag.
 
 use crate::ops::{Ops, State, Ticket, Wake};
 use crate::state::access::FMODE_EXEC;

@@ -17,7 +17,8 @@
 //! No FUSE notification raises an event, but a system call does.  So for each change fused has the
 //! *events process* (src/events.rs) make a like call, a *replay*, and answers that call itself.
 //! Nothing that this process asks for is executed: kernel/filter.rs keeps its requests from the rest
-//! of fused.  A *ghost* is an inode that only it is told of, and no reply to it has a TTL.
+//! of fused, apart from the read of an ACL.  A *ghost* is an inode that only it is told of, and no
+//! reply to it has a TTL.
 //!
 //! | file       | job                                                      |
 //! | ---------- | -------------------------------------------------------- |
@@ -26,6 +27,7 @@
 //! | `plan`     | the call for an event, and the answers that it will get  |
 //! | `replay`   | the thread that has those calls made, one at a time      |
 //! | `answer`   | the requests of the events process                       |
+//! | `ghost`    | the numbers and attributes of ghosts                     |
 //! | `process`  | its socket, and how its requests are recognized          |
 //! | `announce` | on any mount: what a writer logs for the sake of others  |
 //!

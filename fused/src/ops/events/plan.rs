@@ -192,13 +192,24 @@ impl<'s> Planner<'s> {
         });
     }
 
+    /// Records that the call uses a ghost for `subject`, whose own watchers then get no event.
+    fn forgo_real(&mut self, subject: Subject) {
+        self.plan.is_incomplete |= self.state.inodes.is_known(subject.ino);
+    }
+
     fn inode(&mut self, subject: Subject, may_be_real: bool) -> StandIn {
+        if !self.may_be_real {
+            self.forgo_real(subject);
+        }
         let real = (self.may_be_real && may_be_real).then_some(subject.ino);
         let ghost = self.state.new_ghost(subject.is_dir);
         StandIn::Inode { real, ghost }
     }
 
     fn victim(&mut self, subject: Subject) -> StandIn {
+        if !self.may_be_real {
+            self.forgo_real(subject);
+        }
         let real = self.may_be_real.then_some(subject.ino);
         let ghost = self.state.new_ghost(subject.is_dir);
         StandIn::Victim { real, ghost }
@@ -389,6 +400,8 @@ impl<'s> Planner<'s> {
         };
         if touch == Touch::Closed && may_be_real {
             self.state.events.holds.begin_use(ino, Use::Writes);
+        } else if touch == Touch::Closed {
+            self.forgo_real(subject);
         }
         let stand_in = self.inode(subject, may_be_real);
         self.answer(at, stand_in, true);
