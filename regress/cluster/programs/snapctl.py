@@ -23,7 +23,19 @@ import time
 
 from advice import advice, fill, healthy, refusal, remedy
 from lockers import BIN, ctl, dfsctl, die, leader
-from nodes import CLUSTER, MOUNTS, A, B, Filler, answered, check, eventually, get, put, same
+from nodes import (
+    CLUSTER,
+    MOUNTS,
+    A,
+    B,
+    Filler,
+    answered,
+    check,
+    eventually,
+    get,
+    put,
+    same,
+)
 
 MB = 1 << 20
 
