@@ -15,8 +15,9 @@
 //! Answers the requests of the events process.  Nothing here sends a mutation to raftd.
 //!
 //! Attributes come from this node's state and get no TTL.  So the process needs neither a lease nor
-//! a gate, and waits a second at most for them while it has a directory locked.  The path by which it
-//! reaches a directory may be stale, which is harmless: each request is checked against the plan.
+//! a gate, and waits a second at most for attributes while it has a directory locked.  The path by
+//! which it reaches a directory may be stale, which is harmless: each request is checked against the
+//! plan.
 
 use super::ghost::{ghost_attr, is_ghost};
 use super::holds::Use;

@@ -49,7 +49,7 @@ impl Ops {
         let dir = state.inodes.kernel_cache(parent);
         let may_be_revoked = dir.is_some_and(|dir| !dir.old_access().is_empty());
         let could_block_gate = state.names.gates.is_enabled() && !state.is_within_reach(parent);
-        // The table may be set back to its old name, which a further LOOKUP must correct (mounts.rs).
+        // mounts.rs may restore this directory's old name in the table, and only a LOOKUP undoes that.
         let is_moving = attr.is_dir() && state.names.gates.renamed.contains(attr.ino);
         let may_cache = state.may_cache_names(parent)
             && !is_moving

@@ -84,6 +84,7 @@ pub struct Gates {
     pub(in crate::ops::names) names: GateTable,
     /// The moved directories, for which restarted calls wait at a gate.
     pub(in crate::ops::names) moves: Moves,
+    /// Their old names, by which mounts.rs finds the mounts below them.
     pub(in crate::ops::names) renamed: RenamedDirs,
     /// Files whose old attributes the kernel may have, until their queued invalidation.  True after
     /// one invalidation, which may predate the change, has ended.

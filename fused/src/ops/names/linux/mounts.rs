@@ -107,7 +107,7 @@ impl Ops {
         }
     }
 
-    /// Whether the stale name `at` must stay for now, because its directory has mounts below it.
+    /// Whether the stale name `at` must stay until the next attempt, because its directory has mounts below it.
     pub(super) fn must_keep_for_mounts(&self, at: Dentry) -> bool {
         self.restore_unmoved(at);
         let state = lock(&self.state);
